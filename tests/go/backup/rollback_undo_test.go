@@ -65,7 +65,7 @@ func TestAMistakeAmongGoodWritesIsUndoneRevisionByRevision(t *testing.T) {
 	bad = append(bad, PutKey(t, s, "web/a", "bad"), PutKey(t, s, "web/b", "worse"))
 
 	for _, revision := range slices.Backward(bad) {
-		p.expect(p.ctl(s, "rollback", "web/", fmt.Sprint("--undo=", revision)), 0, "to write")
+		p.expect(p.ctl(s, "rollback", "web/", fmt.Sprint("--undo=", revision), "--compare-values"), 0, "to write")
 	}
 	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/a\ngood\nweb/b\nold\nweb/c\ngood\n")
 }
@@ -154,14 +154,14 @@ func (a accident) delete(prefix string) int64 {
 }
 
 // undo runs the rollback, and checks what it says and what the keys are afterwards.
-func (a accident) undo(revisions []int64, said, keys string) {
+func (a accident) undo(revisions []int64, said, keys string, flags ...string) {
 	a.t.Helper()
 	line := []string{"rollback", "web/", "--undo=" + strings.ReplaceAll(strings.Trim(fmt.Sprint(revisions), "[]"), " ", ",")}
 	if a.isBackup {
 		a.write(a.server, "uploaded")
 		line = append(line, "--backup", a.path)
 	}
-	got := a.ctl(a.server, line...)
+	got := a.ctl(a.server, append(line, flags...)...)
 
 	if stored := strings.Join(strings.Fields(a.ctl(a.server, "get", "web/", "--prefix").Stdout), " "); stored != keys {
 		a.t.Errorf("%v left %q instead of %q", line, stored, keys)
@@ -180,6 +180,30 @@ func TestAnUndoRestoresNoKeyThatWasWrittenAndDeletedAgain(t *testing.T) {
 		a.undo([]int64{first}, fmt.Sprintf(`keep    "web/b": changed again since, at %d-%d`, good, second), "web/a old")
 		a.undo([]int64{second}, "Rolled back 1 key", "web/a old web/b good")
 		a.undo([]int64{first, second}, "0 keys to write", "web/a old web/b good")
+	})
+}
+
+func TestAnUndoKeepsALaterWriteOfTheMistakesValue(t *testing.T) {
+	fromEachSource(t, func(a accident) {
+		a.put("a", "3")
+		bad := []int64{a.put("a", "0")}
+		a.put("a", "5")
+		a.put("a", "0")
+
+		a.undo(bad, "and is again as the mistake left it", "web/a 0")
+		a.undo(bad, "Rolled back 1 key", "web/a 3", "--compare-values")
+	})
+}
+
+func TestAMissedRevisionIsUndoneTogetherWithTheFirstRollback(t *testing.T) {
+	fromEachSource(t, func(a accident) {
+		a.put("a", "good")
+		deletion, bad := a.delete(""), a.put("a", "bad")
+		a.undo([]int64{bad}, "Rolled back 1 key", "")
+		rollback := a.commit()
+
+		a.undo([]int64{deletion, bad}, fmt.Sprint("changed again since, at ", rollback), "")
+		a.undo([]int64{deletion, bad, rollback}, "Rolled back 1 key", "web/a good")
 	})
 }
 

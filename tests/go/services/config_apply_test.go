@@ -42,15 +42,15 @@ func TestThePrintedUndoKeepsLaterChanges(t *testing.T) {
 func TestSeveralAppliesAreUndoneInReverseOrder(t *testing.T) {
 	s := newScene(t)
 	var commands []string
-	for _, port := range []string{"1", "2", "3"} {
-		s.write("app.yaml", "port: "+port+"\n")
-		_, command, _ := strings.Cut(s.output("config", "apply", "app", "app.yaml"), "quorate ctl ")
+	for _, source := range []string{"port: 1\nhost: a\n", "port: 2\n", "port: 3\nhost: b\n"} {
+		s.write("app.yaml", source)
+		_, command, _ := strings.Cut(s.output("config", "apply", "app", "app.yaml", "--prune"), "quorate ctl ")
 		commands = append(commands, command)
 	}
 
-	s.run(0, "Rolled back 1 key", strings.Fields(commands[2])...)
-	s.run(0, "Rolled back 1 key", strings.Fields(commands[1])...)
-	s.prints("app/port\n1\n", "get", "app/", "--prefix")
+	s.run(0, "Rolled back 2 keys", strings.Fields(commands[2])...)
+	s.run(0, "Rolled back 2 keys", strings.Fields(commands[1])...)
+	s.prints("app/host\na\napp/port\n1\n", "get", "app/", "--prefix")
 }
 
 func TestApplyWritesTheDifferenceInOneRevision(t *testing.T) {

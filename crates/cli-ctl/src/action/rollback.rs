@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 use self::comparison::State;
 use self::difference::{Difference, vanished};
 use self::kubernetes::{is_being_deleted, is_object, is_service};
+use self::mistakes::Undo;
 use self::order::Step;
 use self::refusal::{CONTROLLERS_STOPPED, Refusal};
 use self::revisions::Revisions;
@@ -55,17 +56,22 @@ const RESTART: &str = "Restart kube-controller-manager, unless none of the resto
                        collector remembers them as deleted, and may delete their dependents later.";
 const SERVICES: &str = "Kubernetes reserves the node ports and cluster IPs of restored Services only within 3 minutes, or when \
                         an API server starts. Create no Service until then.";
+const ADD_REVISIONS: &str = "If a later revision is a mistake too, or a rollback of one, add it to --undo.";
+const COMPARE_VALUES: &str =
+    "Check whether the mistake was repeated. To reset these keys anyway, add --compare-values.";
+const RESTART_OWNERS: &str = "Restart a program that does not write its keys again by itself.";
 const KEEP_STOPPED: &str =
     "Keep the controllers stopped until the command has succeeded. They may delete objects that were left out.";
 
 /// `rollback`
 pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
     let selections = Selection::read_all(&invocation.values)?;
-    let (point, undone) = match (invocation.values.given("to"), invocation.values.is_given("undo")) {
+    let compares_values = invocation.values.is_set("compare-values");
+    let (point, undo) = match (invocation.values.given("to"), invocation.values.is_given("undo")) {
         (Some(to), false) => (point(to)?, None),
         (None, true) => {
-            let undone = Revisions::read(invocation.values.each("undo"))?;
-            (Point::Revision(undone.first() - 1), Some(Arc::new(undone)))
+            let revisions = Revisions::read(invocation.values.each("undo"))?;
+            (Point::Revision(revisions.first() - 1), Some(Arc::new(Undo { revisions, compares_values })))
         }
         _ => return Err(Failure::arguments("give either --undo=REVISION, or --to with a revision or a time")),
     };
@@ -79,14 +85,14 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
     };
 
     let (mut difference, mut present) = (Difference::default(), State::Cluster { revision: 0 });
-    if let Some(undone) = &undone {
+    if let Some(undo) = &undo {
         let mistakes = match backup {
-            Some(plan) => events::from_backup(&invocation.values, plan, &selections, undone).await?,
-            None => events::from_cluster(&mut client, &selections, undone).await?,
+            Some(plan) => events::from_backup(&invocation.values, plan, &selections, undo).await?,
+            None => events::from_cluster(&mut client, &selections, undo).await?,
         };
         eprintln!("The writes to undo came after {description}.");
         for (selection, mistakes) in selections.iter().zip(mistakes) {
-            difference.undo(&mut client, selection, mistakes, &mut earlier, &mut present).await?;
+            difference.undo(&mut client, selection, (undo, mistakes), &mut earlier, &mut present).await?;
         }
     } else {
         eprintln!("The values are those of {description}.");
@@ -107,7 +113,7 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
     steps.retain(|step| writes && !step.is_empty());
 
     let (is_json, shows_values) = (printer.format == Format::Json, shows_values(&invocation.values));
-    let target = undone.is_none().then_some(revision);
+    let target = undo.is_none().then_some(revision);
     if !is_json {
         write_out(plan_text(&difference, target, !writes, shows_values).as_bytes())?;
     } else if writes {
@@ -132,7 +138,7 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
             (counted(progress.keys.len() as u64, "key"), counted(progress.revisions.len() as u64, "transaction"));
         write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
     }
-    if undone.is_none()
+    if undo.is_none()
         && (is_dry_run || !progress.keys.is_empty())
         && !invocation.values.is_given("kubernetes-namespace")
     {
@@ -197,9 +203,10 @@ async fn find_vanished(client: &mut Client, steps: &[Step], progress: &mut Write
 /// `target` is the revision of `--to`.
 fn plan_text(difference: &Difference, target: Option<i64>, is_dry_run: bool, shows_values: bool) -> String {
     let lines: String = difference.changes().map(|change| change.line(RESTORE, shows_values)).collect();
-    let kept_line = |(key, later): (&Bytes, &Vec<i64>)| match later.is_empty() {
-        true => format!("keep    {}: changed again since\n", quote(key)),
-        false => format!("keep    {}: changed again since, at {}\n", quote(key), undo_list(later)),
+    let kept_line = |(key, later): (&Bytes, &Vec<i64>)| {
+        let revisions = if later.is_empty() { String::new() } else { format!(", at {}", undo_list(later)) };
+        let end = if difference.recurring.contains(key) { ", and is again as the mistake left it" } else { "" };
+        format!("keep    {}: changed again since{revisions}{end}\n", quote(key))
     };
     let kept: String = difference.kept.iter().map(kept_line).collect();
     let skipped: String =
@@ -208,19 +215,15 @@ fn plan_text(difference: &Difference, target: Option<i64>, is_dry_run: bool, sho
     let total = counted(difference.changes().count() as u64, "key");
     let target = target.map_or_else(String::new, |revision| format!(" for revision {revision}"));
     let end = if is_dry_run { "; nothing was written" } else { "" };
-    let note = |count: usize, reason: &str, advice: &str| match count {
-        0 => String::new(),
-        count => format!("Left as they are, because {reason}: {}. {advice}\n", counted(count as u64, "key")),
+    let notes = [
+        (difference.kept.len(), "Left as they are, because changed again", ADD_REVISIONS),
+        (difference.recurring.len(), "Of those, again as the mistake left them", COMPARE_VALUES),
+        (difference.on_leases.len(), "Left as they are, because on leases", RESTART_OWNERS),
+    ];
+    let note = |(count, subject, advice)| {
+        (count > 0).then(|| format!("{subject}: {}. {advice}\n", counted(count as u64, "key")))
     };
-    let notes = note(
-        difference.kept.len(),
-        "changed again",
-        "If those changes are mistakes too, add their revisions to --undo.",
-    ) + &note(
-        difference.on_leases.len(),
-        "on leases",
-        "Restart a program that does not write its keys again by itself.",
-    );
+    let notes: String = notes.into_iter().filter_map(note).collect();
     format!("{lines}{kept}{skipped}{total} to write{target}{end}.\n{notes}")
 }
 

@@ -171,8 +171,10 @@ pub(super) const ROLLBACK: Command<Action> = leaf(
     "Does a point-in-time restore of keys, to an earlier revision or time, and shows what it changes. A name that could mean
 one key as well as a prefix needs --exact or --prefix. The keys of all names are written in one transaction if they fit.
 
---undo undoes the revisions that it lists. It keeps a key that has another value by now, or was written and deleted again.
-`history` shows the revisions of a key. --to undoes all later changes of these keys, and deletes the keys that did not exist then.
+--undo undoes the revisions that it lists, and keeps each key that another revision has written since. List all revisions of a
+mistake in one command; `history` shows those of a key.
+
+--to undoes all later changes of these keys, and deletes the keys that did not exist then.
 
 The command skips and reports keys that have leases, and keys that another client changes at the same time. For compacted
 revisions, use --backup.
@@ -180,6 +182,7 @@ revisions, use --backup.
 )
 .flags(&[
     Flag::new("undo", Kind::Texts, "revisions to undo, such as 972 or 972,975; a range such as 972-980 undoes every client's writes in it"),
+    Flag::new("compare-values", Kind::Bool, "with --undo: also reset a key that was written since, if it is again as the mistake left it"),
     Flag::new("to", Kind::Text, "revision or time to restore, such as 1234 or \"10m ago\""),
     Flag::new("prefix", Kind::Bool, "restore all keys that begin with the name"),
     Flag::new("exact", Kind::Bool, "restore only the key with this name"),

@@ -352,10 +352,11 @@ impl WriteProgress {
             [first, .., last] => format!("{} revisions from {first} to {last}", self.revisions.len()),
         };
 
+        // By their values, several changes can be undone one after the other.
         let (word, undo) = (shell_word(prefix), undo_list(&self.revisions));
         let command = match prefix.starts_with('-') {
-            true => format!("{QUORATE_PROGRAM} rollback --prefix --undo={undo}{connection} -- {word}"),
-            false => format!("{QUORATE_PROGRAM} rollback {word} --prefix --undo={undo}{connection}"),
+            true => format!("{QUORATE_PROGRAM} rollback --prefix --undo={undo} --compare-values{connection} -- {word}"),
+            false => format!("{QUORATE_PROGRAM} rollback {word} --prefix --undo={undo} --compare-values{connection}"),
         };
         format!("Changed {} in {revisions}. To undo it:\n  {command}\n", counted(self.keys, "key"))
     }

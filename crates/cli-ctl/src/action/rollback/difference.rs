@@ -7,7 +7,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::comparison::{Comparison, Pair, State, VALUES_MAX};
 use super::kubernetes::{Identity, is_being_deleted, is_replaced};
-use super::mistakes::Mistakes;
+use super::mistakes::{Mistakes, Undo};
 use super::order::{self, Planned, Step};
 use super::selection::Selection;
 use crate::action::change::Change;
@@ -22,6 +22,8 @@ pub(super) struct Difference {
     pub(super) on_leases: BTreeSet<Bytes>,
     /// Keys that differ, too, but were written again since, with the first revisions that are known to have done so.
     pub(super) kept: BTreeMap<Bytes, Vec<i64>>,
+    /// Those of the kept keys that are again as their mistake left them.
+    pub(super) recurring: BTreeSet<Bytes>,
 }
 
 impl Difference {
@@ -61,7 +63,7 @@ impl Difference {
         &mut self,
         client: &mut Client,
         selection: &Selection,
-        Mistakes(mistakes): Mistakes,
+        (undo, Mistakes(mistakes)): (&Undo, Mistakes),
         earlier: &mut State,
         present: &mut State,
     ) -> Result<(), Failure> {
@@ -81,9 +83,12 @@ impl Difference {
             let entries = present.values(client, &keys).await?;
             for ((key, mistake), now) in keys.into_iter().zip(batch).zip(entries) {
                 let is_selected = is_selected(&key);
-                if !mistake.is_unchanged(now.as_ref()) {
-                    self.kept
-                        .extend((is_selected && value(&now) != value(&mistake.then)).then_some((key, mistake.later)));
+                let is_as_left = mistake.has_left(now.as_ref());
+                if !is_as_left || mistake.is_superseded(undo) {
+                    if is_selected && value(&now) != value(&mistake.then) {
+                        self.recurring.extend(is_as_left.then(|| key.clone()));
+                        self.kept.insert(key, mistake.later);
+                    }
                 } else if mistake.is_leased {
                     // A key that had a lease is left alone, even if it has none by now.
                     self.on_leases.extend(is_selected.then_some(key));

@@ -17,8 +17,7 @@ use quorate_store::kv::range::KeyRange;
 use quorate_store::store::Store;
 
 use super::comparison::{COMPACTED, State, VALUES_MAX, explain};
-use super::mistakes::{Mistake, Mistakes};
-use super::revisions::Revisions;
+use super::mistakes::{Mistake, Mistakes, Undo};
 use super::selection::Selection;
 use crate::action::history;
 use crate::client::Client;
@@ -27,21 +26,26 @@ use crate::client::Client;
 pub(super) async fn from_cluster(
     client: &mut Client,
     selections: &[Selection],
-    undone: &Revisions,
+    undo: &Undo,
 ) -> Result<Vec<Mistakes>, Failure> {
     let mut all = Vec::new();
     for (key, range_end) in selections.iter().map(Selection::range) {
         // A watch would wait for a future revision, whereas a read refuses it.
-        let range =
-            pb::RangeRequest { key, range_end, revision: undone.last(), count_only: true, ..Default::default() };
+        let range = pb::RangeRequest {
+            key,
+            range_end,
+            revision: undo.revisions.last(),
+            count_only: true,
+            ..Default::default()
+        };
         let newest = client.call_without_deadline(range.clone()).await.map_err(explain)?.header.unwrap_or_default();
 
         let mut mistakes = Mistakes::default();
-        history::read(client, &range, undone.first(), newest.revision, |event| mistakes.record(undone, event))
+        history::read(client, &range, undo.revisions.first(), newest.revision, |event| mistakes.record(undo, event))
             .await?
             .map_err(|revision| {
-            Failure::failed(format!("the history is compacted up to revision {revision}: {COMPACTED}"))
-        })?;
+                Failure::failed(format!("the history is compacted up to revision {revision}: {COMPACTED}"))
+            })?;
         read_earlier_values(client, &mut mistakes).await?;
         all.push(mistakes);
     }
@@ -70,29 +74,24 @@ pub(super) async fn from_backup(
     values: &Values,
     plan: RestorePlan,
     selections: &[Selection],
-    undone: &Arc<Revisions>,
+    undo: &Arc<Undo>,
 ) -> Result<Vec<Mistakes>, Failure> {
     let ranges: Vec<KeyRange> =
         selections.iter().map(Selection::range).map(|(key, end)| KeyRange::new(key, end)).collect();
-    let (found, undone) = (find_by_flags(plan.target, values).await?, undone.clone());
+    let (found, undo) = (find_by_flags(plan.target, values).await?, undo.clone());
     let plan = RestorePlan { target: Target::End, ..plan };
-    let replay = tokio::task::spawn_blocking(move || replay(&found, &plan, &ranges, &undone));
+    let replay = tokio::task::spawn_blocking(move || replay(&found, &plan, &ranges, &undo));
     Ok(replay.await.map_err(anyhow::Error::from)??)
 }
 
-fn replay(
-    found: &RestorePoint,
-    plan: &RestorePlan,
-    ranges: &[KeyRange],
-    undone: &Revisions,
-) -> anyhow::Result<Vec<Mistakes>> {
+fn replay(found: &RestorePoint, plan: &RestorePlan, ranges: &[KeyRange], undo: &Undo) -> anyhow::Result<Vec<Mistakes>> {
     let all = RefCell::new(Vec::from_iter(ranges.iter().map(|_| Mistakes::default())));
     // The revision up to which all events were recorded, and the first error of reading one.
-    let (seen, unreadable) = (Cell::new(undone.first() - 1), RefCell::new(None));
+    let (seen, unreadable) = (Cell::new(undo.revisions.first() - 1), RefCell::new(None));
     let record = |store: &Store| {
         let reader = store.reader();
         for (range, mistakes) in ranges.iter().zip(all.borrow_mut().iter_mut()) {
-            if let Err(error) = reader.stored_events(range, seen.get(), |event| mistakes.record(undone, event)) {
+            if let Err(error) = reader.stored_events(range, seen.get(), |event| mistakes.record(undo, event)) {
                 unreadable.borrow_mut().get_or_insert(error);
             }
         }
@@ -102,12 +101,12 @@ fn replay(
     let source = BackupReader::new(&*found.storage, found.key.clone(), plan).observed_by(&record);
     let (_, reached) = Restored::restore_into_temp(&source, &mut |_| {})?;
     anyhow::ensure!(
-        undone.last() <= reached.revision,
+        undo.revisions.last() <= reached.revision,
         "the backup series {} leads only to revision {}. If revision {} is new, wait until it is uploaded. If a later series has \
          it, undo the revisions of that series first",
         plan.series.directory,
         reached.revision,
-        undone.last()
+        undo.revisions.last()
     );
     unreadable.take().map_or(Ok(all.take()), |error| Err(error.into()))
 }

@@ -1,8 +1,7 @@
 //! Decides from the events of a range of keys which of them `--undo` resets, and to what. It does no I/O.
 //!
-//! A key is reset if it is as the undone revisions left it. For a key that exists, its value tells that, as in the revert of a
-//! commit, so mistakes can be undone one after the other. A missing key must not have been written since, because it looks the
-//! same after every deletion.
+//! A key is reset if nobody has written it since the undone revisions. A later write that leaves the key as they did may be a good
+//! one, or an earlier rollback. The events do not tell which, so only `--compare-values` resets such a key.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -14,6 +13,12 @@ use super::revisions::Revisions;
 
 /// How many later revisions of a key are remembered for the plan.
 const LATER_MAX: usize = 5;
+
+/// What the user wants undone.
+pub(super) struct Undo {
+    pub(super) revisions: Revisions,
+    pub(super) compares_values: bool,
+}
 
 /// What the undone revisions did to one key.
 pub(super) struct Mistake {
@@ -32,18 +37,19 @@ pub(super) struct Mistake {
 }
 
 impl Mistake {
-    /// Returns whether the key, which is now `present`, is as the undone revisions left it.
-    pub(super) fn is_unchanged(&self, present: Option<&KeyValue>) -> bool {
-        self.has_left(present.map(digest))
+    /// Returns whether the key, which is now `present`, has the value that the undone revisions left, or is missing as they left it.
+    pub(super) fn has_left(&self, present: Option<&KeyValue>) -> bool {
+        present.map(digest) == self.left
+    }
+
+    /// Returns whether the writes after the undone revisions protect the key, whatever its value.
+    pub(super) fn is_superseded(&self, undo: &Undo) -> bool {
+        !undo.compares_values && !self.later.is_empty()
     }
 
     /// Returns whether the undone revisions made a difference to the key.
     pub(super) fn has_effect(&self) -> bool {
         self.then.as_ref().map(digest) != self.left
-    }
-
-    fn has_left(&self, value: Option<u64>) -> bool {
-        value == self.left && (value.is_some() || self.later.is_empty())
     }
 }
 
@@ -53,13 +59,13 @@ pub(super) struct Mistakes(pub(super) BTreeMap<Bytes, Mistake>);
 
 impl Mistakes {
     /// Takes in an event. Those of one key must come in the order of their revisions.
-    pub(super) fn record(&mut self, undone: &Revisions, event: Event) {
+    pub(super) fn record(&mut self, undo: &Undo, event: Event) {
         let is_put = event.r#type() == EventType::Put;
         let kv = event.kv.unwrap_or_default();
         let (revision, known) = (kv.mod_revision, self.0.get_mut(&kv.key));
         let value = || is_put.then(|| digest(&kv));
 
-        match (undone.contains(revision), known) {
+        match (undo.revisions.contains(revision), known) {
             (false, None) => {}
             (false, Some(mistake)) => {
                 mistake.newest = value();
@@ -68,7 +74,7 @@ impl Mistakes {
                     mistake.later.push(revision);
                 }
             }
-            (true, Some(mistake)) if mistake.has_left(mistake.newest) => {
+            (true, Some(mistake)) if mistake.newest == mistake.left && !mistake.is_superseded(undo) => {
                 let left = value();
                 (mistake.left, mistake.newest, mistake.is_leased) = (left, left, kv.lease != 0);
                 mistake.later.clear();
@@ -94,11 +100,11 @@ mod tests {
 
     /// Returns the write to which a key returns, or `None` if it is kept. Each word is a value, or `-` for a deletion. The words
     /// that end with `!` are undone.
-    fn undo(writes: &'static str) -> Option<&'static str> {
+    fn undo(writes: &'static str, compares_values: bool) -> Option<&'static str> {
         let writes: Vec<&str> = writes.split(' ').collect();
         let revisions = (2_i64..).zip(&writes).filter(|(_, write)| write.ends_with('!'));
         let list: Vec<String> = revisions.map(|(revision, _)| revision.to_string()).collect();
-        let undone = Revisions::read(list.iter().map(String::as_str)).unwrap();
+        let undo = Undo { revisions: Revisions::read(list.iter().map(String::as_str)).unwrap(), compares_values };
 
         let (mut mistakes, mut present) = (Mistakes::default(), None);
         for (mod_revision, write) in (2..).zip(&writes) {
@@ -106,10 +112,11 @@ mod tests {
             let kv = KeyValue { key: "k".into(), value: value.into(), mod_revision, ..Default::default() };
             let kind = if value == "-" { EventType::Delete } else { EventType::Put };
             present = (kind == EventType::Put).then(|| kv.clone());
-            mistakes.record(&undone, Event { r#type: kind as i32, kv: Some(kv), prev_kv: None });
+            mistakes.record(&undo, Event { r#type: kind as i32, kv: Some(kv), prev_kv: None });
         }
         let mistake = &mistakes.0[&b"k"[..]];
-        mistake.is_unchanged(present.as_ref()).then(|| writes[mistake.before as usize - 2])
+        (mistake.has_left(present.as_ref()) && !mistake.is_superseded(&undo))
+            .then(|| writes[mistake.before as usize - 2])
     }
 
     #[test]
@@ -121,12 +128,21 @@ mod tests {
             ("old bad! -", None),
             ("old bad! good bad!", Some("good")),
             ("old bad! - bad!", Some("-")),
-            ("old -! good -", None),
             ("old -! good -!", Some("good")),
-            ("old bad! undone bad", Some("old")),
-            ("old bad! undone bad worse!", Some("old")),
         ] {
-            assert_eq!(undo(writes), expected, "{writes}");
+            assert_eq!([false, true].map(|compares_values| undo(writes, compares_values)), [expected; 2], "{writes}");
+        }
+    }
+
+    #[test]
+    fn later_writes_that_cancel_out_count_unless_values_are_compared() {
+        for (writes, by_default) in [
+            ("old -! other -", None),
+            ("old bad! bad", None),
+            ("old bad! other bad", None),
+            ("old bad! other bad worse!", Some("bad")),
+        ] {
+            assert_eq!((undo(writes, false), undo(writes, true)), (by_default, Some("old")), "{writes}");
         }
     }
 }
