@@ -58,7 +58,7 @@ const POSTGRES: Tool = Tool {
 const ALL: [Tool; 1] = [GO];
 
 /// What single parts need beyond that.
-const PARTS: [(&str, &[Tool]); 20] = [
+const PARTS: [(&str, &[Tool]); 21] = [
     (
         "apiserver",
         &[
@@ -116,6 +116,7 @@ const PARTS: [(&str, &[Tool]); 20] = [
     ),
     ("services", &[ROOT]),
     ("tls", &[OPENSSL]),
+    ("backup", &[ROOT, OLD_SERVER]),
     ("v2", &[OLD_CLIENT, OLD_SERVER]),
     (
         "packages for users",

@@ -230,7 +230,31 @@ func TestAnUndoNamesTheKeysThatItSkipsForTheirLease(t *testing.T) {
 		a.put("worker", "old", clientv3.WithLease(lease.ID))
 
 		a.undo([]int64{a.delete("")}, `skip    "web/worker": is or was on a lease`, "web/plain old")
+		a.undo([]int64{a.put("plain", "old", clientv3.WithLease(lease.ID))}, `skip    "web/plain"`, "web/plain old")
 	})
+}
+
+// This proxy withholds progress notifications, as a prefix does that is never quiet.
+func TestAnUndoNeedsNoProgressNotificationOnceItsEventsReachTheEnd(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Peer)
+	undo := fmt.Sprint("--undo=", deleteAmongWrites(p, s))
+	p.expect(p.ctl(s.StartProxy(), "rollback", "web/", undo), 0, "Rolled back 1 key")
+}
+
+func TestAnUndoRefusesAnEtcdThatReportsProgressEarly(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Releases(t)[0])
+	deletion := deleteAmongWrites(p, s)
+	p.expect(p.ctl(s, "rollback", "web/", fmt.Sprint("--undo=", deletion)), 1, fmt.Sprint("--to=", deletion-1))
+}
+
+func TestAnUndoTakesTheNameOfAPresentKeyForThatKey(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	undo := fmt.Sprint("--undo=", deleteAmongWrites(p, s))
+	PutKey(t, s, "web", "later")
+	p.expect(p.ctl(s, "rollback", "web", undo), 128, "could mean one key or a prefix")
 }
 
 func TestAnUndoSaysWhatItsSourceLacks(t *testing.T) {

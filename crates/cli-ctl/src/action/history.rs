@@ -17,7 +17,7 @@ use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 use quorate_proto::quoratepb::{HistoryRequest, HistoryResponse, KeyVersion};
 use serde_json::{Value, json};
 use tokio::sync::{broadcast, mpsc};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::value::{Differences, decode};
 use crate::client::{Client, Watch};
@@ -30,6 +30,10 @@ use quorate_cli_common::watch_reply::WatchReply;
 
 /// The interval between progress requests. The server does not answer them while the watch is still catching up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a watch may stay silent. It takes seconds to pass over a large history of other keys.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+const SILENT: &str =
+    "the watch has not told its progress for a minute. etcd's gRPC proxy never does, so name a member in --endpoints";
 
 /// `history`
 pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
@@ -158,10 +162,14 @@ pub(super) async fn read(
         ..Default::default()
     };
     let mut watch = Watch::new(client.clone(), create).with_progress_requests(progress_requests);
+    let mut last_reply = Instant::now();
     loop {
         let reply = tokio::select! {
             reply = watch.next() => reply,
             () = sleep(PROGRESS_INTERVAL) => {
+                if last_reply.elapsed() > SILENCE_MAX {
+                    return Err(Failure::failed(SILENT));
+                }
                 // A pending request is as good as a new one.
                 let _ = request_progress.send(());
                 continue;
@@ -173,12 +181,16 @@ pub(super) async fn read(
         if let Some(reason) = reply.ended {
             return Err(Failure::new(failure::INTERRUPTED, reason));
         }
-        let is_complete = reply.header.unwrap_or_default().revision >= end_revision;
-        if reply.events.is_empty() && is_complete {
+        last_reply = Instant::now();
+
+        // Only the header of a progress notification tells that no earlier event follows. A busy watch gets none, but its events
+        // pass the end.
+        let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+        let reached = reply.events.last().map_or(reply.header.unwrap_or_default().revision, revision_of);
+        reply.events.into_iter().filter(|event| revision_of(event) <= end_revision).for_each(&mut take);
+        if reached >= end_revision {
             return Ok(Ok(()));
         }
-        let is_in_range = |event: &Event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision <= end_revision);
-        reply.events.into_iter().filter(is_in_range).for_each(&mut take);
     }
 }
 

@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use self::comparison::State;
 use self::difference::{Difference, vanished};
 use self::kubernetes::{is_being_deleted, is_object, is_service};
-use self::mistakes::Undo;
+use self::mistakes::{LATER_MAX, Undo};
 use self::order::Step;
 use self::refusal::{CONTROLLERS_STOPPED, Refusal};
 use self::revisions::Revisions;
@@ -204,7 +204,11 @@ async fn find_vanished(client: &mut Client, steps: &[Step], progress: &mut Write
 fn plan_text(difference: &Difference, target: Option<i64>, is_dry_run: bool, shows_values: bool) -> String {
     let lines: String = difference.changes().map(|change| change.line(RESTORE, shows_values)).collect();
     let kept_line = |(key, later): (&Bytes, &Vec<i64>)| {
-        let revisions = if later.is_empty() { String::new() } else { format!(", at {}", undo_list(later)) };
+        let revisions = match later.len() {
+            0 => String::new(),
+            1..=LATER_MAX => format!(", at {}", undo_list(later)),
+            _ => format!(", at {} and later", undo_list(&later[..LATER_MAX])),
+        };
         let end = if difference.recurring.contains(key) { ", and is again as the mistake left it" } else { "" };
         format!("keep    {}: changed again since{revisions}{end}\n", quote(key))
     };

@@ -67,8 +67,10 @@ impl Difference {
         earlier: &mut State,
         present: &mut State,
     ) -> Result<(), Failure> {
-        let is_name_a_key = mistakes.contains_key(&selection.name[..])
-            || earlier.first_key(client, selection.range()).await?.is_some_and(|key| key == selection.name);
+        let mut is_name_a_key = mistakes.contains_key(&selection.name[..]);
+        for state in [earlier, &mut *present] {
+            is_name_a_key |= state.first_key(client, selection.range()).await?.is_some_and(|key| key == selection.name);
+        }
         let is_selected = |key: &[u8]| selection.includes(key, is_name_a_key);
         if !mistakes.keys().any(|key| is_selected(key)) {
             eprintln!("{}", selection.emptiness("among the keys that the revisions of --undo wrote"));
@@ -85,7 +87,7 @@ impl Difference {
                 let is_selected = is_selected(&key);
                 let is_as_left = mistake.has_left(now.as_ref());
                 if !is_as_left || mistake.is_superseded(undo) {
-                    if is_selected && value(&now) != value(&mistake.then) {
+                    if is_selected && content(&now) != content(&mistake.then) {
                         self.recurring.extend(is_as_left.then(|| key.clone()));
                         self.kept.insert(key, mistake.later);
                     }
@@ -108,7 +110,7 @@ impl Difference {
         now: Option<KeyValue>,
         is_selected: bool,
     ) -> Result<(), Bytes> {
-        if value(&then) == value(&now) {
+        if content(&then) == content(&now) {
             return Ok(());
         }
         if then.iter().chain(&now).any(|kv| kv.lease != 0) {
@@ -153,8 +155,9 @@ impl Difference {
     }
 }
 
-fn value(entry: &Option<KeyValue>) -> Option<&Bytes> {
-    entry.as_ref().map(|kv| &kv.value)
+/// Returns the value, and whether the key has a lease.
+fn content(entry: &Option<KeyValue>) -> Option<(&Bytes, bool)> {
+    entry.as_ref().map(|kv| (&kv.value, kv.lease != 0))
 }
 
 /// Returns the keys that were deleted after these changes had written them, at the given revisions.

@@ -11,8 +11,8 @@ use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 
 use super::revisions::Revisions;
 
-/// How many later revisions of a key are remembered for the plan.
-const LATER_MAX: usize = 5;
+/// How many later revisions of a key the plan shows. One more is remembered, which tells that the list goes on.
+pub(super) const LATER_MAX: usize = 5;
 
 /// What the user wants undone.
 pub(super) struct Undo {
@@ -70,7 +70,7 @@ impl Mistakes {
             (false, Some(mistake)) => {
                 mistake.newest = value();
                 // A transaction can write a key twice.
-                if mistake.later.len() < LATER_MAX && mistake.later.last() != Some(&revision) {
+                if mistake.later.len() <= LATER_MAX && mistake.later.last() != Some(&revision) {
                     mistake.later.push(revision);
                 }
             }
@@ -90,8 +90,9 @@ impl Mistakes {
     }
 }
 
+/// A write that only gives the key a lease, or takes that away, changes it too.
 fn digest(kv: &KeyValue) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(&kv.value)
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((&kv.value, kv.lease != 0))
 }
 
 #[cfg(test)]
