@@ -112,15 +112,16 @@ type accident struct {
 	server   *Server
 	client   *clientv3.Client
 	isBackup bool
+	isEtcd   bool
 }
 
 func fromEachSource(t *testing.T, test func(a accident)) {
 	t.Parallel()
 	for _, source := range []string{"Quorate", "etcd", "backup"} {
 		t.Run(source, func(t *testing.T) {
-			a := accident{place: newPlace(t), isBackup: source == "backup"}
+			a := accident{place: newPlace(t), isBackup: source == "backup", isEtcd: source == "etcd"}
 			program := Programs(t).Server
-			if source == "etcd" {
+			if a.isEtcd {
 				program = Programs(t).Peer
 			}
 			a.server = Single(t, program)
@@ -207,6 +208,37 @@ func TestAMissedRevisionIsUndoneTogetherWithTheFirstRollback(t *testing.T) {
 	})
 }
 
+// The second deletion is in the history of no key that existed before the first.
+func TestTheHistoryOfAPrefixShowsEachDeletion(t *testing.T) {
+	fromEachSource(t, func(a accident) {
+		put := a.commit(clientv3.OpPut("web/a", ""), clientv3.OpPut("web/b", ""), clientv3.OpPut("web/c", ""), clientv3.OpPut("web/d", ""))
+		a.delete("")
+		a.commit(clientv3.OpPut("webhook", ""))
+		a.put("e", "")
+		a.commit(clientv3.OpDelete("web/e"), clientv3.OpPut("web/f", ""))
+		line := []string{"history", "web/", "--prefix"}
+		if a.isBackup {
+			a.write(a.server, "uploaded")
+			a.expect(a.ctl(a.server, line...), 0, "For earlier changes, add --backup")
+			line = append(line, "--backup", a.path)
+		}
+
+		author := `(\S+Z, from 127\S+, )`
+		if a.isEtcd {
+			author = ""
+		}
+		expected := fmt.Sprintf(`^%[1]srevision %[2]d: put 4 keys: "web/a", "web/b", "web/c", \.\.\.
+%[1]srevision %[3]d: deleted 4 keys: "web/a", "web/b", "web/c", \.\.\.
+%[1]srevision %[4]d: put 1 key: "web/e"
+%[1]srevision %[5]d: put 1 key and deleted 1 key: "web/e", "web/f"
+$`, author, put, put+1, put+3, put+4)
+		if got := a.ctl(a.server, line...); got.Code != 0 || !regexp.MustCompile(expected).MatchString(got.Stdout) {
+			a.t.Errorf("%+v", got)
+		}
+		a.expect(a.ctl(a.server, append(line, "-w", "json")...), 0, fmt.Sprintf(`"deleted":1,"first_keys":["web/e","web/f"],"put":1,"revision":%d`, put+4))
+	})
+}
+
 func TestOneUndoTakesAllRevisionsOfAScript(t *testing.T) {
 	fromEachSource(t, func(a accident) {
 		a.put("a", "old")
@@ -267,5 +299,5 @@ func TestAnUndoSaysWhatItsSourceLacks(t *testing.T) {
 	p.expect(p.ctl(s, "rollback", "web/", undo), 1, "only a backup still has these keys")
 	p.expect(p.ctl(s, "rollback", "web/", undo+",1000", "--backup", p.path), 1, "leads only to revision")
 	p.expect(p.ctl(s, "get", "web/", "--prefix", "--keys-only"), 0, "web/created\n\nweb/rewritten\n")
-	p.expect(p.ctl(s, "history", "web/"), 0, "history takes one key")
+	p.expect(p.ctl(s, "history", "web/"), 0, "add --prefix")
 }

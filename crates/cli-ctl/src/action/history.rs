@@ -1,14 +1,16 @@
-//! `history`: the changes of one key since the last compaction, or in a backup, with their authors.
+//! `history`: the changes of one key or of a prefix since the last compaction, or in a backup, with their authors.
 //!
 //! A server without the method `History` is asked with a watch, which gives the same changes without authors.
 
 mod backup;
+mod prefix;
 mod value;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_backup::target::Target;
+use quorate_datadir::from_backup::RestorePoint;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{Timestamp, escape, lease_text, quote, word};
 use quorate_proto::code::Code;
@@ -20,6 +22,7 @@ use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, sleep};
 
 use self::value::{Differences, decode};
+use super::server_error;
 use crate::client::{Client, Watch};
 use crate::invocation::{Invocation, printer};
 use quorate_cli_common::failure::{self, CallError, Failure};
@@ -32,30 +35,43 @@ use quorate_cli_common::watch_reply::WatchReply;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a watch may stay silent. It takes seconds to pass over a large history of other keys.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+const NO_SUCH_KEY: &str = "No change of this key. For the keys that begin with it, add --prefix.";
 const SILENT: &str =
     "the watch has not told its progress for a minute. etcd's gRPC proxy never does, so name a member in --endpoints";
 
 /// `history`
 pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
-    let [key] = invocation.words() else { return Err(Failure::arguments("history takes one key")) };
+    let [key] = invocation.words() else {
+        return Err(Failure::arguments("history takes one key, or one prefix with --prefix"));
+    };
     let key = Bytes::from(word::bytes(key));
+    let is_prefix = invocation.values.is_set("prefix");
+    if is_prefix && ["decode", "whole"].iter().any(|flag| invocation.values.is_given(flag)) {
+        return Err(Failure::arguments("--prefix shows no values, so --decode and --whole do not apply"));
+    }
     if !invocation.values.text("backup").is_empty() {
-        return from_backup(invocation, key).await;
+        let printer = printer(&*invocation.settings()?);
+        let found = find_backup(&invocation.values).await?;
+        return match is_prefix {
+            true => prefix::from_backup(found, &key, printer.format).await,
+            false => from_backup(found, key, Output::new(printer, &invocation.values)).await,
+        };
     }
     if invocation.values.is_given("at") {
         return Err(Failure::arguments("--at needs --backup"));
     }
 
     let (mut client, printer) = invocation.client().await?;
+    if is_prefix {
+        return prefix::from_cluster(&mut client, &key, printer.format).await;
+    }
     let history = match read_pages(&mut client, &key).await {
         Err(CallError { code: Code::Unimplemented, .. }) => by_watch(client, &key).await?,
         history => history?,
     };
     let needs_advice = printer.format == Format::Simple && history.versions.is_empty();
     if needs_advice && key.ends_with(b"/") {
-        eprintln!(
-            "history takes one key. `quorate ctl watch PREFIX --prefix --rev=N -w fields` lists the changes of a prefix."
-        );
+        eprintln!("{NO_SUCH_KEY}");
     } else if needs_advice && history.compact_revision > 0 {
         let revision = history.compact_revision;
         eprintln!(
@@ -70,29 +86,34 @@ pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
     output.finish(&key, history.header)
 }
 
-async fn from_backup(mut invocation: Invocation, key: Bytes) -> Result<(), Failure> {
-    let at = invocation
-        .values
-        .given("at")
-        .map(Point::read)
-        .transpose()
-        .map_err(|error| Failure::arguments(error.to_string()))?;
-    let printer = printer(&*invocation.settings()?);
-    let found = find_by_flags(at.map_or(Target::End, Target::from), &invocation.values).await?;
+async fn find_backup(values: &Values) -> Result<RestorePoint, Failure> {
+    let at = values.given("at").map(Point::read).transpose().map_err(|error| Failure::arguments(error.to_string()))?;
+    Ok(find_by_flags(at.map_or(Target::End, Target::from), values).await?)
+}
 
+async fn from_backup(found: RestorePoint, key: Bytes, mut output: Output<'_>) -> Result<(), Failure> {
     // The versions are printed as they are found, because a backup may hold more of them than fit into memory.
     let (sender, mut versions) = mpsc::channel(1);
     let (wanted, series) = (key.clone(), found.plan.series.directory.clone());
-    let reading = std::thread::spawn(move || backup::read(&found, &wanted, &sender));
-    let mut needs_advice = printer.format == Format::Simple;
-    let mut output = Output::new(printer, &invocation.values);
+    let reading = std::thread::spawn(move || {
+        backup::read(&found, |reader, seen| {
+            // The versions after an unreadable one are still sent.
+            let sent = reader
+                .stored_versions(&wanted, seen)
+                .map(|version| version.map(|version| drop(sender.blocking_send(version))));
+            Ok(sent.fold(Ok(()), Result::and)?)
+        })
+    });
+    let mut needs_advice = output.printer.format == Format::Simple;
     while let Some(version) = versions.recv().await {
         needs_advice = false;
         output.add(version).await?;
     }
 
     let revision = reading.join().map_err(|_| Failure::failed("the backup was not read to its end"))??;
-    if needs_advice {
+    if needs_advice && key.ends_with(b"/") {
+        eprintln!("{NO_SUCH_KEY}");
+    } else if needs_advice {
         eprintln!(
             "No change of this key up to revision {revision} of series {series}. Each recovery or restore begins a new series. \
              To read an earlier one, add --at=TIME or --backup-order=NAME."
@@ -143,6 +164,25 @@ async fn by_watch(mut client: Client, key: &Bytes) -> Result<HistoryResponse, Fa
         versions: events.into_iter().map(version).collect(),
         ..HistoryResponse::default()
     })
+}
+
+/// Refuses a release of etcd that answers a progress request before the watch has caught up, because [`read`] would miss events.
+/// `instead` says what the user can do.
+pub(super) async fn ensure_exact_progress(client: &mut Client, instead: &str) -> Result<(), Failure> {
+    let version = match client.call_with_timeout(pb::StatusRequest {}).await {
+        Ok(status) => status.version,
+        // Only later releases keep their status from a user.
+        Err(error) if server_error::is_access_denied(&error) => return Ok(()),
+        Err(error) => return Err(error.into()),
+    };
+
+    let numbers: Vec<u32> = version.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
+    match numbers[..] {
+        [3, ..=3, ..] | [3, 4, ..=30, ..] | [3, 5, ..=12, ..] => Err(Failure::failed(format!(
+            "etcd {version} does not tell when a watch has all events, so this command needs 3.4.31, 3.5.13 or later. {instead}"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Reads the events of a range between two revisions. The inner error is the compaction revision, if the start is

@@ -240,8 +240,8 @@ fn later_writes_text(difference: &Difference, written: &[i64]) -> String {
 
     let own = if written.is_empty() { String::new() } else { format!(",{}", undo_list(written)) };
     format!(
-        "Besides restoring deleted keys, this undoes the later writes of {}. To undo only a deletion, replace --to with \
-         --undo=REVISION{own}. `quorate ctl history KEY` shows the deletion's revision.\n",
+        "Besides restoring deleted keys, this undoes the later writes of {}. To undo only the mistake, replace --to with \
+         --undo=REVISION{own}. `quorate ctl history PREFIX --prefix` shows its revisions.\n",
         counted(overwritten, "key")
     )
 }

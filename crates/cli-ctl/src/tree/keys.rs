@@ -129,7 +129,7 @@ pub(super) const COMPACTION: Command<Action> = Command {
 };
 
 pub(super) const HISTORY: Command<Action> = leaf(
-    "history <key>",
+    "history <key or prefix>",
     "Shows the earlier values of a key",
     &history::history,
 )
@@ -137,13 +137,16 @@ pub(super) const HISTORY: Command<Action> = leaf(
 .group(KEY_VALUE)
 .long(
     "Shows each value that a key has had since the last compaction, with its time, author and revision. A long value
-is shown as its difference from the previous one. With --backup, the list reaches back as far as the backup.",
+is shown as its difference from the previous one. With --backup, the list reaches back as far as the backup.
+
+With --prefix, it shows one line for each revision that wrote keys of the prefix, with its author, but without values.",
 )
 .flags(&[
     BACKUP,
     KEY_FILE,
     BACKUP_SERIES,
     Flag::new("at", Kind::Text, "With --backup: the time or revision up to which the history is read"),
+    Flag::new("prefix", Kind::Bool, "list the revisions that wrote keys which begin with the name"),
     Flag::new("decode", Kind::Text, "shell command that reads a value and prints it as text, such as \"auger decode\""),
     Flag::new("whole", Kind::Bool, "print each value whole and on one line, instead of differences"),
 ])
@@ -172,7 +175,7 @@ pub(super) const ROLLBACK: Command<Action> = leaf(
 one key as well as a prefix needs --exact or --prefix. The keys of all names are written in one transaction if they fit.
 
 --undo undoes the revisions that it lists, and keeps each key that another revision has written since. List all revisions of a
-mistake in one command; `history` shows those of a key.
+mistake in one command; `history --prefix` lists them.
 
 --to undoes all later changes of these keys, and deletes the keys that did not exist then.
 

@@ -59,9 +59,14 @@ impl StoreReader {
         })
     }
 
-    /// Passes on the events of a range after a revision, key by key, each with its previous value. Like
+    /// Passes on the events of a range after a revision, key by key, each with its previous value and its author. Like
     /// [`Self::stored_versions`], it must not answer a client.
-    pub fn stored_events(&self, range: &KeyRange, after: i64, mut take: impl FnMut(Event)) -> Result<(), Error> {
+    pub fn stored_events(
+        &self,
+        range: &KeyRange,
+        after: i64,
+        mut take: impl FnMut(Event, KeyVersion),
+    ) -> Result<(), Error> {
         let state = self.core.state.read();
         let mut wanted = Vec::new();
         state.index.walk(range, &mut |_, all| {
@@ -74,13 +79,13 @@ impl StoreReader {
         let view = state.view.clone();
         drop(state);
 
-        let read = |version: Version| -> Result<KeyValue, Error> {
-            let record = view.read(version.location).map_err(|error| self.core.report_corruption(&error))?;
-            Ok(KeyValue { mod_revision: version.main, ..decode_key_value(record.key_value)? })
-        };
+        let read = |version: Version| view.read(version.location).map_err(|error| self.core.report_corruption(&error));
         for (version, previous) in wanted {
-            let kind = if version.is_deletion() { EventType::Delete } else { EventType::Put };
-            take(Event { r#type: kind as i32, kv: Some(read(version)?), prev_kv: previous.map(read).transpose()? });
+            let (record, kind) =
+                (read(version)?, if version.is_deletion() { EventType::Delete } else { EventType::Put });
+            let kv = Some(KeyValue { mod_revision: version.main, ..decode_key_value(record.key_value.clone())? });
+            let prev_kv = previous.map(|previous| decode_key_value(read(previous)?.key_value)).transpose()?;
+            take(Event { r#type: kind as i32, kv, prev_kv }, describe(record)?);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Collects the versions of a key while a backup is replayed from its oldest base, so that no compaction hides one.
+//! Replays a backup from its oldest base, and shows its store before each compaction, so that none hides a version.
 //!
 //! Invariant: the user is told of every span of revisions whose changes could not be read.
 
@@ -9,21 +9,21 @@ use quorate_backup::restore_plan::format_time;
 use quorate_cli_common::restored::{Restored, print_notes};
 use quorate_datadir::from_backup::{RestoreOutcome, RestorePoint};
 use quorate_go_compat::io_text::with_causes;
-use quorate_proto::quoratepb::KeyVersion;
+use quorate_store::reader::StoreReader;
 use quorate_store::store::Store;
-use tokio::sync::mpsc;
 
-/// Sends the versions up to the restore point, oldest first, and returns the revision of that point. It blocks.
-pub(super) fn read(found: &RestorePoint, key: &[u8], versions: &mpsc::Sender<KeyVersion>) -> anyhow::Result<i64> {
-    // The revision up to which all versions were sent, and the first error of reading one.
+/// Gives `visit` each state up to the restore point, and the revision up to which it has seen all versions. Returns the revision of that
+/// point. It blocks.
+pub(super) fn read(
+    found: &RestorePoint,
+    visit: impl Fn(&StoreReader, i64) -> anyhow::Result<()>,
+) -> anyhow::Result<i64> {
+    // That revision, and the first error of a visit.
     let (seen, unreadable) = (Cell::new(0), RefCell::new(None));
     let collect = |store: &Store| {
         let reader = store.reader();
-        for version in reader.stored_versions(key, seen.get()) {
-            match version {
-                Ok(version) => drop(versions.blocking_send(version)),
-                Err(error) => drop(unreadable.borrow_mut().get_or_insert(error)),
-            }
+        if let Err(error) = visit(&reader, seen.get()) {
+            unreadable.borrow_mut().get_or_insert(error);
         }
         seen.set(seen.get().max(reader.revision()));
     };
@@ -56,5 +56,5 @@ pub(super) fn read(found: &RestorePoint, key: &[u8], versions: &mpsc::Sender<Key
             Err(error) => eprintln!("{}; trying a later copy of the store", with_causes(&error)),
         }
     }
-    unreadable.take().map_or(Ok(seen.get()), |error| Err(error.into()))
+    unreadable.take().map_or(Ok(seen.get()), Err)
 }

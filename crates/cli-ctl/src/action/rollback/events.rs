@@ -19,7 +19,7 @@ use quorate_store::store::Store;
 use super::comparison::{COMPACTED, State, VALUES_MAX, explain};
 use super::mistakes::{Mistake, Mistakes, Undo};
 use super::selection::Selection;
-use crate::action::{history, server_error};
+use crate::action::history;
 use crate::client::Client;
 
 /// Returns the mistakes in the range of each selection.
@@ -28,19 +28,8 @@ pub(super) async fn from_cluster(
     selections: &[Selection],
     undo: &Undo,
 ) -> Result<Vec<Mistakes>, Failure> {
-    match client.call_with_timeout(pb::StatusRequest {}).await {
-        Ok(status) if reports_progress_early(&status.version) => {
-            return Err(Failure::failed(format!(
-                "etcd {} does not tell when a watch has all events, so --undo needs 3.4.31, 3.5.13 or later. --to={} undoes all \
-                 later changes of these keys too",
-                status.version,
-                undo.revisions.first() - 1
-            )));
-        }
-        // Only later releases keep their status from a user.
-        Err(error) if !server_error::is_access_denied(&error) => return Err(error.into()),
-        _ => {}
-    }
+    let instead = format!("--to={} undoes all later changes of these keys too", undo.revisions.first() - 1);
+    history::ensure_exact_progress(client, &instead).await?;
 
     let mut all = Vec::new();
     for (key, range_end) in selections.iter().map(Selection::range) {
@@ -64,12 +53,6 @@ pub(super) async fn from_cluster(
         all.push(mistakes);
     }
     Ok(all)
-}
-
-/// Returns whether a release of etcd answers a progress request before the watch has caught up.
-fn reports_progress_early(version: &str) -> bool {
-    let numbers: Vec<u32> = version.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
-    matches!(numbers[..], [3, ..=3, ..] | [3, 4, ..=30, ..] | [3, 5, ..=12, ..])
 }
 
 /// A watch with `prev_kv` would put all values of a deleted prefix into one response.
@@ -111,7 +94,7 @@ fn replay(found: &RestorePoint, plan: &RestorePlan, ranges: &[KeyRange], undo: &
     let record = |store: &Store| {
         let reader = store.reader();
         for (range, mistakes) in ranges.iter().zip(all.borrow_mut().iter_mut()) {
-            if let Err(error) = reader.stored_events(range, seen.get(), |event| mistakes.record(undo, event)) {
+            if let Err(error) = reader.stored_events(range, seen.get(), |event, _| mistakes.record(undo, event)) {
                 unreadable.borrow_mut().get_or_insert(error);
             }
         }

@@ -1,0 +1,122 @@
+//! `history --prefix`: one line for each revision that wrote keys of a prefix. It shows which revisions a mistake consists of.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_cli_common::failure::{CallError, Failure};
+use quorate_cli_common::print::{Format, write_out};
+use quorate_datadir::from_backup::RestorePoint;
+use quorate_go_compat::{counted, escape, quote};
+use quorate_proto::code::Code;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::mvccpb::{Event, event::EventType};
+use quorate_proto::quoratepb::{HistoryRequest, KeyVersion};
+use quorate_store::kv::range::KeyRange;
+
+use super::{author_json, backup, ensure_exact_progress, print_line, read};
+use crate::action::pages::range_of;
+use crate::client::Client;
+
+/// How many keys of a revision are named.
+const KEYS_MAX: usize = 3;
+
+/// What one revision did to the prefix.
+#[derive(Default)]
+struct Summary {
+    /// The revision and its author, without a value.
+    origin: KeyVersion,
+    puts: u64,
+    deletions: u64,
+    first_keys: Vec<Bytes>,
+}
+
+impl Summary {
+    fn print(&self, format: Format) -> Result<(), Failure> {
+        if format == Format::Json {
+            let mut object = author_json(&self.origin);
+            (object["put"], object["deleted"]) = (self.puts.into(), self.deletions.into());
+            object["first_keys"] = self.first_keys.iter().map(|key| escape(key)).collect();
+            return write_out(format!("{object}\n").as_bytes());
+        }
+
+        let count = |(verb, count)| (count > 0).then(|| format!("{verb} {}", counted(count, "key")));
+        let counts: Vec<String> =
+            [("put", self.puts), ("deleted", self.deletions)].into_iter().filter_map(count).collect();
+        let keys: Vec<String> = self.first_keys.iter().map(|key| quote(key)).collect();
+        let more = if self.puts + self.deletions > KEYS_MAX as u64 { ", ..." } else { "" };
+        print_line(&self.origin, &format!("{}: {}{more}", counts.join(" and "), keys.join(", ")))
+    }
+}
+
+/// Counts an event, and returns the summary of its revision.
+fn record(summaries: &mut BTreeMap<i64, Summary>, event: Event) -> &mut Summary {
+    let is_put = event.r#type() == EventType::Put;
+    let kv = event.kv.unwrap_or_default();
+    let summary = summaries.entry(kv.mod_revision).or_default();
+    summary.origin.revision = kv.mod_revision;
+    *(if is_put { &mut summary.puts } else { &mut summary.deletions }) += 1;
+    // A slice would keep its whole response in memory.
+    summary.first_keys.extend((summary.first_keys.len() < KEYS_MAX).then(|| Bytes::copy_from_slice(&kv.key)));
+    summary
+}
+
+pub(super) async fn from_cluster(client: &mut Client, prefix: &[u8], format: Format) -> Result<(), Failure> {
+    ensure_exact_progress(client, "Use `watch --prefix --rev=N`").await?;
+    let (key, range_end) = range_of(prefix);
+    let range = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
+    let newest = client.call_without_deadline(range.clone()).await?.header.unwrap_or_default().revision;
+
+    let (mut summaries, mut compacted) = (BTreeMap::new(), 0);
+    while compacted < newest
+        && let Err(revision) =
+            read(client, &range, compacted + 1, newest, |event| _ = record(&mut summaries, event)).await?
+    {
+        (summaries, compacted) = (BTreeMap::new(), revision);
+    }
+    if compacted > 0 {
+        eprintln!("The history is compacted up to revision {compacted}. For earlier changes, add --backup=URL.");
+    }
+
+    let mut knows_authors = true;
+    for (revision, mut summary) in summaries {
+        if knows_authors {
+            let request = HistoryRequest {
+                key: summary.first_keys[0].clone(),
+                before: revision + 1,
+                limit: 1,
+                serializable: false,
+            };
+            match client.call_with_timeout(request).await {
+                // A compaction may have removed that version by now.
+                Ok(mut history) => {
+                    summary.origin =
+                        history.versions.pop().filter(|it| it.revision == revision).unwrap_or(summary.origin)
+                }
+                Err(CallError { code: Code::Unimplemented, .. }) => knows_authors = false,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        summary.print(format)?;
+    }
+    Ok(())
+}
+
+pub(super) async fn from_backup(found: RestorePoint, prefix: &[u8], format: Format) -> Result<(), Failure> {
+    let (key, range_end) = range_of(prefix);
+    let range = KeyRange::new(key, range_end);
+    let reading = tokio::task::spawn_blocking(move || {
+        backup::read(&found, |reader, seen| {
+            let mut summaries = BTreeMap::new();
+            reader.stored_events(&range, seen, |event, version| {
+                record(&mut summaries, event).origin = KeyVersion { value: Bytes::new(), ..version };
+            })?;
+            summaries
+                .values()
+                .try_for_each(|summary| summary.print(format))
+                .map_err(|failure| anyhow::anyhow!(failure.message))
+        })
+    });
+    let revision = reading.await.map_err(anyhow::Error::from)??;
+    eprintln!("The backup was read up to revision {revision}.");
+    Ok(())
+}
