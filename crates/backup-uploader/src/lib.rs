@@ -30,8 +30,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, Notify};
-use upload_thread::StopSignal;
+use tokio::sync::Notify;
+use upload_thread::{Slot, StopSignal};
 
 /// The interval at which the replicated state of the backup is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,8 +58,8 @@ pub struct BackupService {
     member: LocalMember,
     /// Makes [`Self::run`] poll the replicated state at once, without waiting for its interval.
     poll_now: Notify,
-    /// Locked while the upload thread runs.
-    uploading: Arc<Mutex<()>>,
+    /// The slot of the newest destination.
+    slot: parking_lot::Mutex<Arc<Slot>>,
     stop_signal: StopSignal,
     /// When a quorum last confirmed that this member had every change, by the monotonic clock and in s since 1970.
     confirmed: parking_lot::Mutex<Option<(Instant, i64)>>,
@@ -80,8 +80,7 @@ impl BackupService {
         member: LocalMember,
     ) -> Arc<Self> {
         let poll_now = Notify::new();
-        let (uploading, stop_signal, confirmed) =
-            (Arc::default(), StopSignal::default(), parking_lot::Mutex::default());
+        let (stop_signal, confirmed) = (StopSignal::default(), parking_lot::Mutex::default());
         Arc::new(Self {
             is_starting: AtomicBool::new(true),
             waits_for_notice: AtomicBool::new(false),
@@ -92,7 +91,7 @@ impl BackupService {
             settings,
             member,
             poll_now,
-            uploading,
+            slot: parking_lot::Mutex::default(),
             stop_signal,
             confirmed,
         })
@@ -130,15 +129,22 @@ impl BackupService {
         // Until the store has applied an entry of the leader's term, the series may still lie in the log that is being replayed.
         let status = self.handle.status();
         let is_replaying = status.leader == 0 || self.handle.reader().applied_term() < status.term;
-        if self.handle.reader().backup().running().is_none() {
+        let Some(url) = self.handle.reader().backup().running().map(|(series, _)| series.url.clone()) else {
             self.is_starting.fetch_and(is_replaying, Relaxed);
             return;
-        }
+        };
 
-        let Ok(uploading) = self.uploading.clone().try_lock_owned() else { return };
+        let slot = {
+            let mut slot = self.slot.lock();
+            if slot.url != url {
+                *slot = Arc::new(Slot { url, ..Slot::default() });
+            }
+            slot.clone()
+        };
+        let Ok(uploading) = slot.running.clone().try_lock_owned() else { return };
         let (backup, runtime) = (self.clone(), Handle::current());
         let work = move || {
-            upload_thread::run(&backup, &runtime);
+            upload_thread::run(&backup, &runtime, &slot);
             drop(uploading);
         };
         if let Err(error) = spawn_low_priority("backup", work) {
@@ -184,7 +190,8 @@ impl BackupService {
             StopReason::MemberStops
         });
         self.ensure_upload_thread();
-        match tokio::time::timeout(LAST_UPLOAD_TIMEOUT, self.uploading.clone().lock_owned()).await {
+        let running = self.slot.lock().running.clone();
+        match tokio::time::timeout(LAST_UPLOAD_TIMEOUT, running.lock_owned()).await {
             // The lock stays held, so that no further upload thread starts.
             Ok(uploading) => std::mem::forget(uploading),
             Err(_) => tracing::warn!("the last upload of the backup takes too long; it goes on at the next start"),

@@ -39,9 +39,21 @@ impl StopSignal {
     }
 }
 
-/// Uploads one backup series after another until there is none, or the member stops.
-pub(super) fn run(backup: &Arc<BackupService>, runtime: &Handle) {
-    while let Some(series) = backup.handle.reader().backup().running().map(|(series, _)| series.clone()) {
+/// The place of the one thread that uploads to a destination. A thread may hang on a dead mount for good, so a new destination gets a
+/// new slot, and does not wait for it.
+#[derive(Default)]
+pub(super) struct Slot {
+    pub(super) url: String,
+    /// The thread holds this lock while it runs.
+    pub(super) running: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Uploads one backup series after another until the slot's destination has none, or the member stops.
+pub(super) fn run(backup: &Arc<BackupService>, runtime: &Handle, slot: &Arc<Slot>) {
+    while let Some(series) = backup.handle.reader().backup().running().map(|(series, _)| series.clone())
+        && series.url == slot.url
+        && Arc::ptr_eq(slot, &backup.slot.lock())
+    {
         let reason = run_series(backup, runtime, series);
         backup.record_watch_problem(None);
         if reason != StopReason::SeriesEnded {

@@ -90,6 +90,21 @@ func TestABackupWhoseMountHangsCanBeStopped(t *testing.T) {
 	v.expect(v.ctl(s, "backup", "stop"), 1, "no backup is running")
 }
 
+func TestAMountThatHangsDelaysNoOtherDestination(t *testing.T) {
+	v := newVolume(t)
+	s := NewServer(t, Programs(t).Server, "m", "--quorate-backup-to", v.point)
+	v.attach(s)
+	v.write(Begun(s), "uploaded")
+	v.hang(s)
+	PutKey(t, s, "k", "its upload hangs")
+	v.expect(v.ctl(s, "backup", "stop"), 1, "lacks the changes after")
+
+	v.path = t.TempDir()
+	v.start(s)
+	v.write(s, "moved")
+	v.expect(v.value(), 0, "moved")
+}
+
 func TestAStopLeavesASeriesThatHasBegunWhileItWaited(t *testing.T) {
 	v := newVolume(t)
 	s := NewServer(t, Programs(t).Server, "m", "--quorate-backup-to", v.point)
