@@ -2,10 +2,13 @@ package backup
 
 import (
 	"fmt"
+	"io"
+	"net"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -274,11 +277,40 @@ func TestAnUndoNeedsNoProgressNotificationOnceItsEventsReachTheEnd(t *testing.T)
 	p.expect(p.ctl(s.StartProxy(), "rollback", "web/", undo), 0, "Rolled back 1 key")
 }
 
+// distantReader delivers what it reads as late as a link to another region does.
+type distantReader struct{ io.Reader }
+
+func (r distantReader) Read(buffer []byte) (int, error) {
+	count, err := r.Reader.Read(buffer)
+	<-time.After(150 * time.Millisecond)
+	return count, err
+}
+
+func TestAnUndoWorksOverALinkWithALongRoundTrip(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	undo := fmt.Sprint("--undo=", deleteAmongWrites(p, s))
+	link, err := net.Listen("tcp", "127.0.0.1:0")
+	Must(t, err)
+	defer link.Close()
+	go func() {
+		for near, err := link.Accept(); err == nil; near, err = link.Accept() {
+			if far, err := net.Dial("tcp", s.Endpoint()); err == nil {
+				go func() { _, _ = io.Copy(far, near); far.Close() }()
+				go func() { _, _ = io.Copy(near, distantReader{far}); near.Close() }()
+			}
+		}
+	}()
+
+	p.expect(p.run("ctl", "--endpoints", link.Addr().String(), "rollback", "web/", undo), 0, "Rolled back 1 key")
+}
+
 func TestAnUndoRefusesAnEtcdThatReportsProgressEarly(t *testing.T) {
 	p := newPlace(t)
 	s := Single(t, Releases(t)[0])
 	deletion := deleteAmongWrites(p, s)
 	p.expect(p.ctl(s, "rollback", "web/", fmt.Sprint("--undo=", deletion)), 1, fmt.Sprint("--to=", deletion-1))
+	p.expect(p.ctl(s, "history", "web/lost"), 1, "watch KEY")
 }
 
 func TestAnUndoTakesTheNameOfAPresentKeyForThatKey(t *testing.T) {

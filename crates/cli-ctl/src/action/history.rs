@@ -6,6 +6,7 @@ mod backup;
 mod prefix;
 mod value;
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 use quorate_proto::quoratepb::{HistoryRequest, HistoryResponse, KeyVersion};
 use serde_json::{Value, json};
 use tokio::sync::{broadcast, mpsc};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
 use self::value::{Differences, decode};
 use super::server_error;
@@ -137,6 +138,7 @@ async fn read_pages(client: &mut Client, key: &Bytes) -> Result<HistoryResponse,
 }
 
 async fn by_watch(mut client: Client, key: &Bytes) -> Result<HistoryResponse, Failure> {
+    ensure_exact_progress(&mut client, "Use `watch KEY --rev=N`").await?;
     let deadline = client.command_deadline();
     let range = pb::RangeRequest { key: key.clone(), ..Default::default() };
     let newest = client.call(range.clone(), deadline).await?.header.unwrap_or_default();
@@ -202,17 +204,15 @@ pub(super) async fn read(
         ..Default::default()
     };
     let mut watch = Watch::new(client.clone(), create).with_progress_requests(progress_requests);
-    let mut last_reply = Instant::now();
     loop {
-        let reply = tokio::select! {
-            reply = watch.next() => reply,
-            () = sleep(PROGRESS_INTERVAL) => {
-                if last_reply.elapsed() > SILENCE_MAX {
-                    return Err(Failure::failed(SILENT));
-                }
+        // The future must outlive the requests, because the opening of its stream would begin again each time.
+        let (mut next, deadline) = (pin!(watch.next()), Instant::now() + SILENCE_MAX);
+        let reply = loop {
+            match timeout(PROGRESS_INTERVAL, &mut next).await {
+                Ok(reply) => break reply,
+                Err(_) if Instant::now() > deadline => return Err(Failure::failed(SILENT)),
                 // A pending request is as good as a new one.
-                let _ = request_progress.send(());
-                continue;
+                Err(_) => _ = request_progress.send(()),
             }
         };
         if reply.compact_revision > 0 {
@@ -221,7 +221,6 @@ pub(super) async fn read(
         if let Some(reason) = reply.ended {
             return Err(Failure::new(failure::INTERRUPTED, reason));
         }
-        last_reply = Instant::now();
 
         // Only the header of a progress notification tells that no earlier event follows. A busy watch gets none, but its events
         // pass the end.

@@ -79,6 +79,8 @@ impl Mistakes {
                 (mistake.left, mistake.newest, mistake.is_leased) = (left, left, kv.lease != 0);
                 mistake.later.clear();
             }
+            // This changes nothing, so the other write before it still keeps the key, and the plan must say so.
+            (true, Some(mistake)) if mistake.newest == value() => {}
             // Another write may have followed an earlier mistake. The key then returns to that write.
             (true, _) => {
                 let (left, before, then, is_leased) = (value(), revision - 1, event.prev_kv, kv.lease != 0);
@@ -127,6 +129,7 @@ mod tests {
             ("old bad! worse! -!", Some("old")),
             ("old bad! good", None),
             ("old bad! -", None),
+            ("old bad! missed missed!", None),
             ("old bad! good bad!", Some("good")),
             ("old bad! - bad!", Some("-")),
             ("old -! good -!", Some("good")),
