@@ -58,8 +58,8 @@ pub struct BackupService {
     member: LocalMember,
     /// Makes [`Self::run`] poll the replicated state at once, without waiting for its interval.
     poll_now: Notify,
-    /// The slot of the newest destination.
-    slot: parking_lot::Mutex<Arc<Slot>>,
+    /// The slot of the newest series.
+    slot: parking_lot::Mutex<Slot>,
     stop_signal: StopSignal,
     /// When a quorum last confirmed that this member had every change, by the monotonic clock and in s since 1970.
     confirmed: parking_lot::Mutex<Option<(Instant, i64)>>,
@@ -124,27 +124,24 @@ impl BackupService {
         }
     }
 
-    /// Starts the upload thread if a backup runs. The thread exits by itself when the backup is stopped.
+    /// Starts the upload thread if a backup runs. The thread exits by itself when its series ends.
     fn ensure_upload_thread(self: &Arc<Self>) {
         // Until the store has applied an entry of the leader's term, the series may still lie in the log that is being replayed.
         let status = self.handle.status();
         let is_replaying = status.leader == 0 || self.handle.reader().applied_term() < status.term;
-        let Some(url) = self.handle.reader().backup().running().map(|(series, _)| series.url.clone()) else {
+        let Some(series) = self.handle.reader().backup().running().map(|(series, _)| series.clone()) else {
             self.is_starting.fetch_and(is_replaying, Relaxed);
             return;
         };
 
-        let slot = {
-            let mut slot = self.slot.lock();
-            if slot.url != url {
-                *slot = Arc::new(Slot { url, ..Slot::default() });
-            }
-            slot.clone()
-        };
+        let mut slot = self.slot.lock();
+        if slot.series_id != series.series_id {
+            *slot = Slot { series_id: series.series_id, ..Slot::default() };
+        }
         let Ok(uploading) = slot.running.clone().try_lock_owned() else { return };
         let (backup, runtime) = (self.clone(), Handle::current());
         let work = move || {
-            upload_thread::run(&backup, &runtime, &slot);
+            upload_thread::run(&backup, &runtime, series);
             drop(uploading);
         };
         if let Err(error) = spawn_low_priority("backup", work) {

@@ -39,30 +39,22 @@ impl StopSignal {
     }
 }
 
-/// The place of the one thread that uploads to a destination. A thread may hang on a dead mount for good, so a new destination gets a
-/// new slot, and does not wait for it.
+/// The place of the one thread that uploads a series. A thread may hang on a dead mount for good, so the next series gets a new slot,
+/// and does not wait for it.
 #[derive(Default)]
 pub(super) struct Slot {
-    pub(super) url: String,
+    pub(super) series_id: u64,
     /// The thread holds this lock while it runs.
     pub(super) running: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Uploads one backup series after another until the slot's destination has none, or the member stops.
-pub(super) fn run(backup: &Arc<BackupService>, runtime: &Handle, slot: &Arc<Slot>) {
-    while let Some(series) = backup.handle.reader().backup().running().map(|(series, _)| series.clone())
-        && series.url == slot.url
-        && Arc::ptr_eq(slot, &backup.slot.lock())
-    {
-        let reason = run_series(backup, runtime, series);
-        backup.record_watch_problem(None);
-        if reason != StopReason::SeriesEnded {
-            return;
-        }
-    }
+/// Uploads a backup series until it ends, or the member stops.
+pub(super) fn run(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSeries) {
+    run_series(backup, runtime, series);
+    backup.record_watch_problem(None);
 }
 
-fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSeries) -> StopReason {
+fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSeries) {
     let (begun, url, reader) = (Instant::now(), series.url.clone(), backup.handle.reader());
     let (root, name) = backup.directories.wal_parts();
     let log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
@@ -85,20 +77,20 @@ fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSerie
 
         // This comes before any upload, which would make a replaced timeline look alive.
         if reason.is_none() && !backup.poll_fence_watcher(&mut watcher, input.now_ms, storage) {
-            return StopReason::Superseded;
+            return;
         }
 
         // A quarantined store must not be uploaded as the cluster's data, so another member takes over. The same holds for a
         // displaced member, because the log is read by its path, where another log may lie.
         match (reason, reader.health().is_quarantined() || backup.handle.is_displaced()) {
-            (Some(reason), true) | (Some(reason @ StopReason::Superseded), _) => return reason,
+            (Some(_), true) | (Some(StopReason::Superseded), _) => return,
             (None, true) => continue,
             (Some(reason), false) => {
                 let final_reason = if worker.is_series_running(&view) { reason } else { StopReason::SeriesEnded };
                 if let Err(error) = worker.finish(final_reason, input, &view, storage) {
                     tracing::warn!(error = error.to_string(), "cannot upload the last changes to the backup");
                 }
-                return reason;
+                return;
             }
             (None, false) => {}
         }

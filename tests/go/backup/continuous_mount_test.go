@@ -90,7 +90,7 @@ func TestABackupWhoseMountHangsCanBeStopped(t *testing.T) {
 	v.expect(v.ctl(s, "backup", "stop"), 1, "no backup is running")
 }
 
-func TestAMountThatHangsDelaysNoOtherDestination(t *testing.T) {
+func TestAMountThatHangsDelaysNoLaterSeries(t *testing.T) {
 	v := newVolume(t)
 	s := NewServer(t, Programs(t).Server, "m", "--quorate-backup-to", v.point)
 	v.attach(s)
@@ -99,10 +99,10 @@ func TestAMountThatHangsDelaysNoOtherDestination(t *testing.T) {
 	PutKey(t, s, "k", "its upload hangs")
 	v.expect(v.ctl(s, "backup", "stop"), 1, "lacks the changes after")
 
-	v.path = t.TempDir()
-	v.start(s)
-	v.write(s, "moved")
-	v.expect(v.value(), 0, "moved")
+	v.unmount(s)
+	v.expect(v.ctl(s, "backup", "start", v.point), 0, "running since")
+	v.write(s, "mounted again")
+	v.expect(v.value(), 0, "mounted again")
 }
 
 func TestAStopLeavesASeriesThatHasBegunWhileItWaited(t *testing.T) {
