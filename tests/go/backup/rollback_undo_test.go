@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -240,6 +241,32 @@ $`, author, put, put+1, put+3, put+4)
 		}
 		a.expect(a.ctl(a.server, append(line, "-w", "json")...), 0, fmt.Sprintf(`"deleted":1,"first_keys":["web/e","web/f"],"put":1,"revision":%d`, put+4))
 	})
+}
+
+func TestTheHistoryOfAPrefixFailsIfItsAuthorsAreCompactedMeanwhile(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	// The list is larger than a pipe's buffer.
+	var last int64
+	for range 100 {
+		last = PutKey(t, s, "web/"+strings.Repeat("k", 4000), "")
+	}
+
+	var said strings.Builder
+	command := exec.CommandContext(t.Context(), p.quorate, "ctl", "--endpoints", s.ClientURL, "history", "web/", "--prefix")
+	command.Stderr = &said
+	list, err := command.StdoutPipe()
+	Must(t, err)
+	Must(t, command.Start())
+	_, err = list.Read(make([]byte, 1))
+	Must(t, err)
+	p.expect(p.ctl(s, "compaction", fmt.Sprint(last)), 0, "compacted")
+
+	_, err = io.Copy(io.Discard, list)
+	Must(t, err)
+	if err := command.Wait(); err == nil || !strings.Contains(said.String(), "this list is incomplete") {
+		t.Errorf("%v: %s", err, &said)
+	}
 }
 
 func TestOneUndoTakesAllRevisionsOfAScript(t *testing.T) {

@@ -19,6 +19,8 @@ use crate::client::Client;
 
 /// How many keys of a revision are named.
 const KEYS_MAX: usize = 3;
+const COMPACTED_MEANWHILE: &str =
+    "the history was compacted meanwhile, so this list is incomplete. Repeat the command with --backup=URL";
 
 /// What one revision did to the prefix.
 #[derive(Default)]
@@ -87,10 +89,10 @@ pub(super) async fn from_cluster(client: &mut Client, prefix: &[u8], format: For
                 serializable: false,
             };
             match client.call_with_timeout(request).await {
-                // A compaction may have removed that version by now.
+                // Without its author, a filter would leave this revision out of a mistake.
                 Ok(mut history) => {
-                    summary.origin =
-                        history.versions.pop().filter(|it| it.revision == revision).unwrap_or(summary.origin)
+                    let version = history.versions.pop().filter(|version| version.revision == revision);
+                    summary.origin = version.ok_or_else(|| Failure::failed(COMPACTED_MEANWHILE))?;
                 }
                 Err(CallError { code: Code::Unimplemented, .. }) => knows_authors = false,
                 Err(error) => return Err(error.into()),
