@@ -22,7 +22,7 @@ const KEYS_MAX: usize = 3;
 const COMPACTED_MEANWHILE: &str =
     "the history was compacted meanwhile, so this list is incomplete. Repeat the command with --backup=URL";
 
-/// What one revision did to the prefix.
+/// The puts and deletions of one revision below the prefix.
 #[derive(Default)]
 struct Summary {
     /// The revision and its author, without a value.

@@ -14,13 +14,13 @@ use super::revisions::Revisions;
 /// How many later revisions of a key the plan shows. One more is remembered, which tells that the list goes on.
 pub(super) const LATER_MAX: usize = 5;
 
-/// What the user wants undone.
+/// The values of the flags `--undo` and `--compare-values`.
 pub(super) struct Undo {
     pub(super) revisions: Revisions,
     pub(super) compares_values: bool,
 }
 
-/// What the undone revisions did to one key.
+/// The change that the undone revisions made to one key, and the writes after it.
 pub(super) struct Mistake {
     /// The revision that has the key as it was before.
     pub(super) before: i64,
