@@ -40,8 +40,9 @@ func TestALockCallThatEndsInAnOutageRemovesNoKey(t *testing.T) {
 		})
 	}
 
-	// The cluster's own first writes must not count among the pending ones.
+	// The cluster's own writes must not count among the pending ones.
 	leader.AwaitVersions()
+	leader.AwaitTimeMark()
 	pending("0")
 	for _, s := range followers {
 		s.Pause()

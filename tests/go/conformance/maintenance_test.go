@@ -37,6 +37,7 @@ func TestMaintenance(t *testing.T) {
 	pair.Each(t, []Script{
 		{"status", func(t *testing.T, s *Side) {
 			seed(s)
+			s.Server.AwaitTimeMark()
 			DoScrubbed(s, sizes, s.Maintenance.Status, &pb.StatusRequest{})
 			status, err := s.Maintenance.Status(t.Context(), &pb.StatusRequest{})
 			Must(t, err)

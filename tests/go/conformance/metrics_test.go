@@ -195,6 +195,7 @@ func TestMetrics(t *testing.T) {
 			Do(s, s.Auth.RoleAdd, &pb.AuthRoleAddRequest{Name: "r"})
 			Do(s, s.Auth.RoleList, &pb.AuthRoleListRequest{})
 			Do(s, s.Auth.RoleDelete, &pb.AuthRoleDeleteRequest{Role: "r"})
+			s.Server.AwaitTimeMark()
 			got := samples(t, s)
 			for _, name := range []string{
 				"etcd_mvcc_put_total", "etcd_mvcc_delete_total", "etcd_mvcc_range_total", "etcd_mvcc_txn_total", "etcd_debugging_mvcc_keys_total",

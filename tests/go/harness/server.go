@@ -18,10 +18,12 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // ReadyLimit ends a test that hangs in a start, an election or a catch-up. No test may take it for a bound on the server's speed.
@@ -205,6 +207,31 @@ func (s *Server) AwaitVersions() {
 		text, err := io.ReadAll(reply.Body)
 		if err == nil && !strings.Contains(string(text), `"etcdcluster":"3.7.0","storage":"3.7.0"`) {
 			err = Wanted("%s", text)
+		}
+		return err
+	})
+}
+
+// AwaitTimeMark waits until the member knows the time of its newest revision. Up to a second after a write, Quorate's leader records
+// that time with a write of its own, which a test of the log or of pending writes would count.
+func (s *Server) AwaitTimeMark() {
+	s.t.Helper()
+	if !IsQuorate(s.t, s.binary) {
+		return
+	}
+	Eventually(s.t, ReadyLimit, "the time mark of "+s.Name, func() error {
+		status, err := s.Status()
+		if err != nil {
+			return err
+		}
+
+		// The field 1002 asks for the time of a revision, and the answer is empty without one.
+		request := &pb.StatusRequest{}
+		question := protowire.AppendTag(nil, 1002, protowire.VarintType)
+		request.ProtoReflect().SetUnknown(protowire.AppendVarint(question, uint64(status.Header.Revision)))
+		reply, err := pb.NewMaintenanceClient(s.Conn()).Status(s.t.Context(), request)
+		if err == nil && len(reply.ProtoReflect().GetUnknown()) == 0 {
+			err = Wanted("the time of revision %d", status.Header.Revision)
 		}
 		return err
 	})

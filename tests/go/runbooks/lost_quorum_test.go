@@ -16,9 +16,12 @@ import (
 func (s *site) force(lost ...*Server) {
 	survivor := s.members[0]
 	s.holds(s.written, s.members...)
+
+	// The others must commit nothing that the survivor lacks, or it rightly refuses the flag.
+	survivor.AwaitTimeMark()
+	s.stop(syscall.SIGKILL, lost...)
 	// etcd drops the entries that it does not know to be committed, and a stop makes it store that.
 	s.stop(syscall.SIGTERM, survivor)
-	s.stop(syscall.SIGKILL, lost...)
 
 	survivor.AddFlags("--force-new-cluster")
 	s.start(survivor)
