@@ -151,14 +151,13 @@ func TestBothProxiesServeManyClientsBehindLoadBalancers(t *testing.T) {
 	}
 }
 
-func TestBothProxiesCarryThousandsOfWatchesWithLittleMemory(t *testing.T) {
+// etcd's proxy needs minutes for so many watches, so it is compared only with fewer.
+func TestAProxyCarriesThousandsOfWatchesWithLittleMemory(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	const budget = "--quorate-client-memory-bytes=67108864"
-	for binary, flag := range map[string]string{Programs(t).Peer: "--data-dir=" + t.TempDir(), Programs(t).Server: budget} {
-		proxy, _ := grpcProxy(t, binary, []*Server{Single(t, Programs(t).Server, budget)}, flag)
-		servesWatchers(t, proxy, 8_000)
-	}
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{Single(t, Programs(t).Server, budget)}, budget)
+	servesWatchers(t, proxy, 8_000)
 }
 
 // Some clients open a stream for each watch.
