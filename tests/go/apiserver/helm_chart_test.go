@@ -17,6 +17,9 @@ const (
 	asWeb     = "quorate ctl --user web:page "
 )
 
+// CI runs these procedures. All of them together keep two processors busy for several minutes, so the rest is left to the release check.
+var proceduresOfCI = []string{"Members", "Replicas", "Image", "Disasters", "Released", "Kept", "Generated"}
+
 // The procedures of docs/helm.md. They share one control plane, because its start is expensive.
 func TestTheChart(t *testing.T) {
 	t.Parallel()
@@ -38,7 +41,9 @@ func TestTheChart(t *testing.T) {
 	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.
 	var all sync.WaitGroup
 	for name, procedure := range procedures {
-		all.Go(func() { t.Run(name, func(t *testing.T) { procedure(t, newInstallation(t, c)) }) })
+		if ByTier(slices.Contains(proceduresOfCI, name), true) {
+			all.Go(func() { t.Run(name, func(t *testing.T) { procedure(t, newInstallation(t, c)) }) })
+		}
 	}
 	all.Wait()
 }
