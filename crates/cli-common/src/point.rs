@@ -19,6 +19,14 @@ impl Point {
             Target::End => Err(TargetError::Unrecognized(text.to_owned())),
         }
     }
+
+    /// Returns whether this point is later than a write with this revision and this timestamp, which is rounded down.
+    pub fn is_after(self, revision: i64, stamp_s: i64) -> bool {
+        match self {
+            Self::Revision(own) => own > revision,
+            Self::Time { unix_s } => unix_s > stamp_s,
+        }
+    }
 }
 
 /// Reads "10m", "10m ago", "-10m" or a time with its zone.

@@ -183,7 +183,7 @@ func TestAnUndoRestoresNoKeyThatWasWrittenAndDeletedAgain(t *testing.T) {
 		second := a.delete("")
 
 		a.undo([]int64{first}, fmt.Sprintf(`keep    "web/b": changed again since, at %d-%d`, good, second), "web/a old")
-		a.undo([]int64{second}, "Rolled back 1 key", "web/a old web/b good")
+		a.undo([]int64{second}, "A deletion of a missing key leaves no trace", "web/a old web/b good")
 		a.undo([]int64{first, second}, "0 keys to write", "web/a old web/b good")
 	})
 }

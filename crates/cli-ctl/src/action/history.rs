@@ -23,11 +23,11 @@ use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, timeout};
 
 use self::value::{Differences, decode};
+use super::revision::point;
 use super::server_error;
 use crate::client::{Client, Watch};
 use crate::invocation::{Invocation, printer};
 use quorate_cli_common::failure::{self, CallError, Failure};
-use quorate_cli_common::point::Point;
 use quorate_cli_common::print::{Format, Printable, Printer, write_out};
 use quorate_cli_common::restored::find_by_flags;
 use quorate_cli_common::watch_reply::WatchReply;
@@ -49,6 +49,15 @@ pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
     let is_prefix = invocation.values.is_set("prefix");
     if is_prefix && ["decode", "whole"].iter().any(|flag| invocation.values.is_given(flag)) {
         return Err(Failure::arguments("--prefix shows no values, so --decode and --whole do not apply"));
+    }
+    if let Some(since) = invocation.values.given("since").map(point).transpose()? {
+        if !is_prefix || invocation.values.is_given("at") {
+            return Err(Failure::arguments(
+                "--since needs --prefix, and lists up to the present, so --at does not apply",
+            ));
+        }
+        let (mut client, printer) = invocation.client().await?;
+        return prefix::since(&mut client, &key, printer.format, since, &invocation.values).await;
     }
     if !invocation.values.text("backup").is_empty() {
         let printer = printer(&*invocation.settings()?);
@@ -88,7 +97,7 @@ pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 async fn find_backup(values: &Values) -> Result<RestorePoint, Failure> {
-    let at = values.given("at").map(Point::read).transpose().map_err(|error| Failure::arguments(error.to_string()))?;
+    let at = values.given("at").map(point).transpose()?;
     Ok(find_by_flags(at.map_or(Target::End, Target::from), values).await?)
 }
 
@@ -97,7 +106,7 @@ async fn from_backup(found: RestorePoint, key: Bytes, mut output: Output<'_>) ->
     let (sender, mut versions) = mpsc::channel(1);
     let (wanted, series) = (key.clone(), found.plan.series.directory.clone());
     let reading = std::thread::spawn(move || {
-        backup::read(&found, |reader, seen| {
+        backup::read(&found, None, |reader, seen| {
             // The versions after an unreadable one are still sent.
             let sent = reader
                 .stored_versions(&wanted, seen)

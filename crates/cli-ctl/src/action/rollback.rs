@@ -59,6 +59,8 @@ const SERVICES: &str = "Kubernetes reserves the node ports and cluster IPs of re
 const ADD_REVISIONS: &str = "If a later revision is a mistake too, or a rollback of one, add it to --undo.";
 const COMPARE_VALUES: &str =
     "Check whether the mistake was repeated. To reset these keys anyway, add --compare-values.";
+const UNSEEN_DELETIONS: &str = "A deletion of a missing key leaves no trace. If a program has deleted one of the restored keys \
+                                since the mistake, delete that key again.";
 const RESTART_OWNERS: &str = "Restart a program that does not write its keys again by itself.";
 const KEEP_STOPPED: &str =
     "Keep the controllers stopped until the command has succeeded. They may delete objects that were left out.";
@@ -143,6 +145,9 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
         && !invocation.values.is_given("kubernetes-namespace")
     {
         eprint!("{}", later_writes_text(&difference, &progress.revisions));
+    }
+    if undo.is_some() && difference.changes().any(|change| change.revision == 0) {
+        eprintln!("{UNSEEN_DELETIONS}");
     }
     if difference
         .changes()

@@ -137,9 +137,11 @@ pub(super) const HISTORY: Command<Action> = leaf(
 .group(KEY_VALUE)
 .long(
     "Shows each value that a key has had since the last compaction, with its time, author and revision. A long value
-is shown as its difference from the previous one. With --backup, the list reaches back as far as the backup.
+is shown as its difference from the previous one. With --backup, it reads the backup instead of the cluster, from
+its beginning to its last upload.
 
-With --prefix, it shows one line for each revision that wrote keys of the prefix, with its author, but without values.",
+With --prefix, it shows one line for each revision that wrote keys of the prefix, with its author, but without values.
+Add --since to get every revision from then to the present, or an error. --backup then supplies only the compacted part.",
 )
 .flags(&[
     BACKUP,
@@ -147,11 +149,13 @@ With --prefix, it shows one line for each revision that wrote keys of the prefix
     BACKUP_SERIES,
     Flag::new("at", Kind::Text, "With --backup: the time or revision up to which the history is read"),
     Flag::new("prefix", Kind::Bool, "list the revisions that wrote keys which begin with the name"),
+    Flag::new("since", Kind::Text, "with --prefix: the time or revision at which the list begins, such as \"1h ago\""),
     Flag::new("decode", Kind::Text, "shell command that reads a value and prints it as text, such as \"auger decode\""),
     Flag::new("whole", Kind::Bool, "print each value whole and on one line, instead of differences"),
 ])
 .example(
     "PROGRAM history greeting\nPROGRAM history greeting --backup=s3://backups/prod\n\
+             PROGRAM history web/ --prefix --since=\"1h ago\"\n\
              PROGRAM history /registry/deployments/shop/web --decode=\"auger decode\"",
 );
 
@@ -175,7 +179,8 @@ pub(super) const ROLLBACK: Command<Action> = leaf(
 one key as well as a prefix needs --exact or --prefix. The keys of all names are written in one transaction if they fit.
 
 --undo undoes the revisions that it lists, and keeps each key that another revision has written since. List all revisions of a
-mistake in one command; `history --prefix` lists them.
+mistake in one command; `history --prefix --since` lists them. A deletion of a key that was already missing makes no
+revision, so that key comes back.
 
 --to undoes all later changes of these keys, and deletes the keys that did not exist then.
 

@@ -6,6 +6,7 @@ use std::cell::{Cell, RefCell};
 
 use quorate_backup::restore::BackupReader;
 use quorate_backup::restore_plan::format_time;
+use quorate_cli_common::point::Point;
 use quorate_cli_common::restored::{Restored, print_notes};
 use quorate_datadir::from_backup::{RestoreOutcome, RestorePoint};
 use quorate_go_compat::io_text::with_causes;
@@ -13,9 +14,10 @@ use quorate_store::reader::StoreReader;
 use quorate_store::store::Store;
 
 /// Gives `visit` each state up to the restore point, and the revision up to which it has seen all versions. Returns the revision of that
-/// point. It blocks.
+/// point. It fails if versions at or after `since` may be missing. It blocks.
 pub(super) fn read(
     found: &RestorePoint,
+    since: Option<Point>,
     visit: impl Fn(&StoreReader, i64) -> anyhow::Result<()>,
 ) -> anyhow::Result<i64> {
     // That revision, and the first error of a visit.
@@ -36,6 +38,10 @@ pub(super) fn read(
             continue;
         }
         let (revision, time) = (base.revision, format_time(base.unix_s));
+        // The first write has the revision 2.
+        if seen.get().max(1) < revision && since.is_some_and(|since| !since.is_after(revision, base.unix_s)) {
+            anyhow::bail!("the backup may lack changes up to revision {revision} at {time}. Give a later --since");
+        }
         match seen.get() {
             0 => eprintln!("Reading the backup from revision {revision} at {time}."),
             seen if seen < revision => {
