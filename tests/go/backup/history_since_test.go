@@ -2,10 +2,12 @@ package backup
 
 import (
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 	"strconv"
 	"testing"
+	"time"
 
 	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
@@ -29,6 +31,13 @@ func (p *place) expectRevisions(got Output, wanted ...int64) {
 	}
 }
 
+func (p *place) expectRefusal(got Output, words string) {
+	p.t.Helper()
+	if p.expect(got, 1, words); got.Stdout != "" {
+		p.t.Errorf("a part of the list is printed: %s", got.Stdout)
+	}
+}
+
 func TestAHistoryBeginsAtARevisionOrATime(t *testing.T) {
 	fromEachSource(t, func(a accident) {
 		first := a.put("a", "")
@@ -44,8 +53,13 @@ func TestAHistoryBeginsAtARevisionOrATime(t *testing.T) {
 		a.expectRevisions(a.historySince(a.server, first, flags...), first, second, third)
 		a.expectRevisions(a.historySince(a.server, second, flags...), second, third)
 		a.expectRevisions(a.historySince(a.server, third+1, flags...))
+		for _, future := range []any{third + 100, time.Now().Add(time.Hour).Format(time.RFC3339)} {
+			a.expectRefusal(a.historySince(a.server, future, flags...), "in the future")
+		}
 		if a.isEtcd {
-			a.expect(a.historySince(a.server, between), 1, "give a revision in --since")
+			a.expectRefusal(a.historySince(a.server, between), "give a revision in --since")
+			a.expect(a.ctl(a.server, "compaction", fmt.Sprint(second)), 0, "compacted")
+			a.expectRefusal(a.historySince(a.server, between), "give a revision in --since")
 		} else {
 			a.expectRevisions(a.historySince(a.server, between, flags...), second, third)
 		}
@@ -65,16 +79,63 @@ func TestAHistorySinceAPointIsCompleteOrFails(t *testing.T) {
 	restart(s)
 	newest := PutKey(t, s, "web/newest", "")
 	for _, since := range []any{compacted, "1h ago"} {
-		got := p.historySince(s, since)
-		if p.expect(got, 1, "Add --backup=URL"); got.Stdout != "" {
-			t.Errorf("a part of the list is printed: %s", got.Stdout)
-		}
+		p.expectRefusal(p.historySince(s, since), "Add --backup=URL")
 		p.expectRevisions(p.historySince(s, since, "--backup", p.path), compacted, newest)
 	}
 	p.expectRevisions(p.historySince(s, newest), newest)
 
 	p.expect(p.ctl(s, "compaction", fmt.Sprint(PutKey(t, s, "later", ""))), 0, "compacted")
-	p.expect(p.historySince(s, compacted, "--backup", p.path), 1, "this list is incomplete")
+	p.expectRefusal(p.historySince(s, compacted, "--backup", p.path), "the backup ends at revision")
+}
+
+// Each copy of the store has the history since its last compaction.
+func TestAHistorySinceAPointCrossesTheGapsThatACopyCovers(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	before := PutKey(t, s, "web/a", "")
+	p.start(s)
+	p.expect(p.ctl(s, "compaction", p.write(s, "uploaded")), 0, "compacted")
+	p.expect(p.ctl(s, "backup", "stop"), 0, "")
+	restart(s)
+	between := PutKey(t, s, "web/a", "")
+	p.start(s)
+	after := PutKey(t, s, "web/a", "")
+	p.expect(p.ctl(s, "compaction", p.write(s, "uploaded")), 0, "compacted")
+
+	for _, since := range []any{before, "1h ago"} {
+		p.expectRevisions(p.historySince(s, since, "--backup", p.path), before, between, after)
+	}
+}
+
+func TestAHistorySinceATimeDropsNoWriteWhoseTimeIsUnknown(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Peer)
+	inEtcd := PutKey(t, s, "web/a", "")
+	Stop(s)
+	s.Install(Programs(t).Server)
+	Begun(s).AwaitTimeMark()
+	migrated := nextSecond(t, 2)
+	nextSecond(t, 1)
+	later := PutKey(t, s, "web/a", "")
+
+	p.expectRefusal(p.historySince(s, "1h ago"), "give a revision in --since")
+	p.expectRevisions(p.historySince(s, inEtcd), inEtcd, later)
+	p.expectRevisions(p.historySince(s, migrated), later)
+}
+
+// The same flags give the same cluster ID.
+func TestAHistorySinceAPointRefusesTheBackupOfAnotherTimeline(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	first := PutKey(t, s, "web/lost", "")
+	p.write(s, "uploaded")
+	s.Kill()
+	Must(t, os.RemoveAll(s.DataDir))
+
+	PutKey(t, Begun(s), "web/new", "")
+	p.expect(p.ctl(s, "compaction", fmt.Sprint(PutKey(t, s, "later", ""))), 0, "compacted")
+	p.expectRefusal(p.historySince(s, first, "--backup", p.path), "from another cluster, or from before a recovery")
 }
 
 func TestAHistorySinceAPointRefusesALaterOrForeignBackup(t *testing.T) {
@@ -88,9 +149,9 @@ func TestAHistorySinceAPointRefusesALaterOrForeignBackup(t *testing.T) {
 	p.start(s)
 
 	for _, since := range []any{lost, "1h ago"} {
-		p.expect(p.historySince(s, since, "--backup", p.path), 1, "the backup may lack changes")
+		p.expectRefusal(p.historySince(s, since, "--backup", p.path), "the backup lacks changes")
 	}
-	p.expect(p.historySince(other, lost, "--backup", p.path), 1, "belongs to cluster")
+	p.expectRefusal(p.historySince(other, lost, "--backup", p.path), "from another cluster")
 	p.expect(p.historySince(s, lost, "--backup", p.path, "--at=3"), 128, "--at does not apply")
 	p.expect(p.ctl(s, "history", "web/a", "--since=2"), 128, "--since needs --prefix")
 }

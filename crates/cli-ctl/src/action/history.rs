@@ -4,6 +4,7 @@
 
 mod backup;
 mod prefix;
+mod since;
 mod value;
 
 use std::pin::pin;
@@ -57,7 +58,7 @@ pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
             ));
         }
         let (mut client, printer) = invocation.client().await?;
-        return prefix::since(&mut client, &key, printer.format, since, &invocation.values).await;
+        return since::print(&mut client, &key, printer.format, since, &invocation.values).await;
     }
     if !invocation.values.text("backup").is_empty() {
         let printer = printer(&*invocation.settings()?);

@@ -1,6 +1,6 @@
 //! Replays a backup from its oldest base, and shows its store before each compaction, so that none hides a version.
 //!
-//! Invariant: the user is told of every span of revisions whose changes could not be read.
+//! Invariant: the user is told of every span of wanted revisions whose changes could not be read.
 
 use std::cell::{Cell, RefCell};
 
@@ -14,14 +14,20 @@ use quorate_store::reader::StoreReader;
 use quorate_store::store::Store;
 
 /// Gives `visit` each state up to the restore point, and the revision up to which it has seen all versions. Returns the revision of that
-/// point. It fails if versions at or after `since` may be missing. It blocks.
+/// point. It blocks.
+///
+/// With `since`, it begins at the newest base before that point, and `visit` must judge the spans that could not be read.
 pub(super) fn read(
     found: &RestorePoint,
     since: Option<Point>,
     visit: impl Fn(&StoreReader, i64) -> anyhow::Result<()>,
 ) -> anyhow::Result<i64> {
+    let plans: Vec<_> = found.plan.for_each_base(found.lineage("")).collect();
+    let first =
+        since.and_then(|since| plans.iter().rposition(|plan| since.is_after(plan.base.revision, plan.base.unix_s)));
+
     // That revision, and the first error of a visit.
-    let (seen, unreadable) = (Cell::new(0), RefCell::new(None));
+    let (seen, unreadable) = (Cell::new(first.map_or(0, |first| plans[first].base.revision)), RefCell::new(None));
     let collect = |store: &Store| {
         let reader = store.reader();
         if let Err(error) = visit(&reader, seen.get()) {
@@ -32,17 +38,14 @@ pub(super) fn read(
 
     // The series and the log index that the last replay has reached.
     let mut covered = (String::new(), 0);
-    for plan in found.plan.for_each_base(found.lineage("")) {
+    for plan in plans.into_iter().skip(first.unwrap_or(0)) {
         let (base, directory) = (plan.base, &plan.series.directory);
         if *directory == covered.0 && base.index <= covered.1 {
             continue;
         }
         let (revision, time) = (base.revision, format_time(base.unix_s));
-        // The first write has the revision 2.
-        if seen.get().max(1) < revision && since.is_some_and(|since| !since.is_after(revision, base.unix_s)) {
-            anyhow::bail!("the backup may lack changes up to revision {revision} at {time}. Give a later --since");
-        }
         match seen.get() {
+            _ if since.is_some() => {}
             0 => eprintln!("Reading the backup from revision {revision} at {time}."),
             seen if seen < revision => {
                 eprintln!("Warning: changes between revision {seen} and revision {revision} at {time} may be missing.")

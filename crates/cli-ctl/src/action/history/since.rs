@@ -1,0 +1,147 @@
+//! `history --prefix --since`: the revisions of a prefix from a point to the present. A backup supplies those that are compacted.
+//!
+//! Invariant: the command prints all of them, or nothing. An undo of a part would leave damage behind, and a pipeline hides exit codes.
+
+use std::cell::RefCell;
+
+use anyhow::{Result, ensure};
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::point::{Point, now_s};
+use quorate_cli_common::print::Format;
+use quorate_datadir::from_backup::RestorePoint;
+use quorate_go_compat::flags::Values;
+use quorate_proto::quoratepb::{KeyVersion, StatusQuery};
+use quorate_store::meta::times::SKEW_S_MAX;
+
+use super::prefix::{Summary, read_writes, stored_writes};
+use super::{backup, find_backup};
+use crate::action::revision::newest;
+use crate::client::Client;
+
+const NO_TIMES: &str = "the server does not know when these revisions were written, so give a revision in --since";
+const ADD_BACKUP: &str = "Add --backup=URL, or give a later --since";
+const READ_ALONE: &str = "Without --since, --backup lists what one backup series has. --backup-order chooses an earlier series, \
+                          such as the one before a recovery or a key rotation";
+
+/// The revisions that were found so far, oldest first.
+struct List {
+    since: Point,
+    /// The newest revision that is known to precede the point.
+    preceding: Option<i64>,
+    summaries: Vec<Summary>,
+}
+
+impl List {
+    fn add(&mut self, summary: Summary) -> Result<()> {
+        let KeyVersion { revision, unix_s, .. } = summary.origin;
+        if self.preceding.is_some_and(|preceding| revision <= preceding) {
+            return Ok(());
+        }
+
+        // Writes from etcd or from a snapshot file have no time.
+        ensure!(unix_s != 0 || self.preceding.is_some(), NO_TIMES);
+        // Once the list has begun, a clock that was set back hides no revision.
+        if !self.summaries.is_empty() || unix_s == 0 || !self.since.is_after(revision, unix_s) {
+            self.summaries.push(summary);
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn print(
+    client: &mut Client,
+    prefix: &[u8],
+    format: Format,
+    since: Point,
+    values: &Values,
+) -> Result<(), Failure> {
+    if since.is_after(newest(client).await? + 1, now_s() + SKEW_S_MAX) {
+        return Err(Failure::failed(
+            "--since is in the future. A plain number is a revision, and Z in a time means UTC",
+        ));
+    }
+    let (preceding, knows_times) = match since {
+        Point::Revision(revision) => (Some(revision - 1), true),
+        Point::Time { unix_s } => revision_before(client, unix_s).await?,
+    };
+
+    let writes = read_writes(client, prefix, preceding.unwrap_or(0)).await?;
+    let (compacted, cluster_id) = (writes.compacted, writes.cluster_id);
+    if compacted > 0 && values.text("backup").is_empty() {
+        let reason =
+            format!("the history is compacted up to revision {compacted}, so the list could lack writes. {ADD_BACKUP}");
+        return Err(Failure::failed(if knows_times { &reason } else { NO_TIMES }));
+    }
+
+    // The authors come first, because a further compaction may remove them while the backup is read.
+    let mut recent = Vec::new();
+    let keep = |summary| {
+        recent.push(summary);
+        Ok(())
+    };
+    writes.with_authors(client, keep).await?;
+
+    let mut list = List { since, preceding, summaries: Vec::new() };
+    if compacted > 0 {
+        let timeline = client.call_with_timeout(StatusQuery { release: true, ..Default::default() }).await?.timeline;
+        let (found, prefix) = (find_backup(values).await?, prefix.to_vec());
+        // The backup's storage may be dropped only on a thread that can block.
+        let reading = tokio::task::spawn_blocking(move || {
+            ensure_own(&found, cluster_id, timeline)?;
+            add_compacted(list, &found, &prefix, compacted)
+        });
+        list = reading.await.map_err(anyhow::Error::from)??;
+    }
+    recent.into_iter().try_for_each(|summary| list.add(summary))?;
+    list.summaries.iter().try_for_each(|summary| summary.print(format))
+}
+
+/// Returns a revision that precedes a time, if the server knows one, and whether it knows any times.
+async fn revision_before(client: &mut Client, unix_s: i64) -> Result<(Option<i64>, bool), Failure> {
+    let mut answer = client.call_with_timeout(StatusQuery { unix_s, ..Default::default() }).await?;
+    // Old time marks are thinned out, but an earlier one serves as well.
+    if let unix_s @ 1.. = answer.earlier_unix_s {
+        answer = client.call_with_timeout(StatusQuery { unix_s, ..Default::default() }).await?;
+    }
+    Ok(((answer.revision > 0).then_some(answer.revision), answer.revision > 0 || answer.oldest_unix_s > 0))
+}
+
+/// Refuses a backup whose revisions may stand for other writes than the cluster's.
+fn ensure_own(found: &RestorePoint, cluster_id: u64, timeline: u64) -> Result<()> {
+    let series = &found.plan.series;
+    let is_own = series.manifest.as_ref().is_some_and(|manifest| {
+        manifest.cluster_id == cluster_id && manifest.timeline.unwrap_or_default().id == timeline
+    });
+    ensure!(
+        is_own,
+        "the backup series {} is from another cluster, or from before a recovery. {READ_ALONE}",
+        series.directory
+    );
+    Ok(())
+}
+
+/// Adds the backup's revisions up to `compacted`. It blocks.
+fn add_compacted(list: List, found: &RestorePoint, prefix: &[u8], compacted: i64) -> Result<List> {
+    let (since, list) = (list.since, RefCell::new(list));
+    let end = backup::read(found, Some(since), |reader, seen| {
+        let mut list = list.borrow_mut();
+        if let (Point::Time { unix_s }, true) = (since, list.summaries.is_empty()) {
+            list.preceding = list.preceding.max(reader.times().revision_at(unix_s).ok());
+        }
+
+        let lost = reader.pruned_revision().min(compacted);
+        ensure!(
+            lost <= seen.max(list.preceding.unwrap_or(0)),
+            "the backup lacks changes up to revision {lost}, so the list could lack writes. {READ_ALONE}"
+        );
+        let mut summaries = stored_writes(reader, prefix, seen)?.into_values();
+        summaries.try_for_each(|summary| if summary.origin.revision <= compacted { list.add(summary) } else { Ok(()) })
+    })?;
+
+    ensure!(
+        end >= compacted,
+        "the backup ends at revision {end}, and the history is compacted up to revision {compacted}, so the list could lack \
+         writes. Check `quorate ctl backup status`"
+    );
+    Ok(list.into_inner())
+}
