@@ -109,6 +109,7 @@ func TestMembersWithoutAutoGiveUpTheirDataForARecovery(t *testing.T) {
 	stopInOrder(second)
 	second.AddFlags("--initial-cluster-token=recovery")
 	second.Start(initial(a.Members...), "existing")
+	second.AwaitReady()
 	a.put(second, "key/1")
 	file := filepath.Join(t.TempDir(), "snapshot.db")
 	a.commands(second, "snapshot", "save", file)
