@@ -131,21 +131,21 @@ func TestV2Keys(t *testing.T) {
 func TestHostileNames(t *testing.T) {
 	s := Single(t, Programs(t).Server)
 	client := Client(t, s)
-	key := `<img src=x onerror="document.title='broken'">`
-	put(t, client, key, `<script>document.title='broken'</script>`)
+	key := `<img src=x onerror="window.broken=true">`
+	put(t, client, key, `<script>window.broken=true</script>`)
 	put(t, client, "bytes\x00\xff", "\x01\xfe")
 	put(t, client, "line\nbreak\u202e", "in-the-name")
 	p := open(t, s, "#keys")
 	p.await("#keys", key, `bytes\x00\xff`)
 	p.press(key)
-	p.await("#value", "<script>document.title='broken'</script>")
+	p.await("#value", "<script>window.broken=true</script>")
 	p.press(`bytes\x00\xff`)
 	p.await("#value", `\x01\xfe`)
 	p.press(`line\x0abreak\xe2\x80\xae`)
 	p.await("#value", "in-the-name")
-	title, images := do(p, chromedp.Title()), do(p, chromedp.Evaluate[int]("document.images.length"))
-	if title != "Quorate" || images != 0 {
-		t.Errorf("a key became part of the page: title %q, %d images", title, images)
+	hasRun, images := evaluate[bool](p, "'broken' in window"), evaluate[int](p, "document.images.length")
+	if hasRun || images != 0 {
+		t.Errorf("a key became part of the page: a script has run: %v, %d images", hasRun, images)
 	}
 }
 
