@@ -82,6 +82,7 @@ const PARTS: [(&str, &[Tool]); 21] = [
             OPENSSL,
             HISTORY,
             command!("chromium", "chromium"),
+            command!("chromium-headless-shell", "chromium-headless-shell"),
             command!("firefox-esr", "firefox-esr"),
             command!("certutil", "libnss3-tools"),
             command!("haproxy", "haproxy"),

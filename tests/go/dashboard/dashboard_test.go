@@ -47,16 +47,16 @@ func open(t *testing.T, s *Server, place string) *page {
 
 func openAt(t *testing.T, address string, more ...chromedp.ExecAllocatorOption) *page {
 	t.Helper()
-	path := ""
-	for _, name := range []string{"chromium", "chromium-browser", "google-chrome"} {
-		if found, err := exec.LookPath(name); err == nil {
-			path = found
-			break
-		}
+	// Without the browser's own interface, a page costs far less CPU time. Only tests with a profile or other options need that.
+	program := "chromium-headless-shell"
+	if len(more) > 0 {
+		program = "chromium"
 	}
-	if path == "" {
-		t.Fatal("the dashboard is tested in a browser: install Debian's package chromium")
+	path, err := exec.LookPath(program)
+	if err != nil {
+		t.Fatalf("the dashboard is tested in a browser: install Debian's package %s", program)
 	}
+
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.WindowSize(1400, 1200),
 		chromedp.WSURLReadTimeout(callLimit), chromedp.NoSandbox, chromedp.Flag("ignore-certificate-errors", true))
 	ctx, cancel := chromedp.NewExecAllocator(context.Background(), append(options, more...)...)
