@@ -36,9 +36,24 @@ const SUITES: [&str; 22] = [
     "go_client",
 ];
 
-/// The slow tests that only the release check runs. Each of their guarantees keeps a case in CI, which docs/testing.md names.
-const SLOW_TESTS: [(&str, &[&str]); 2] = [
-    ("faults", &["TestDrill"]),
+/// The slow tests that only the release check runs. CI keeps other tests of their subjects (docs/testing.md).
+const SLOW_TESTS: [(&str, &[&str]); 7] = [
+    ("faults", &["TestDrill", "TestEveryPlantedErrorIsFound"]),
+    ("cluster", &["TestBothProxiesServeManyClientsBehindLoadBalancers", "TestTenThousandClientsOfOneUser"]),
+    (
+        "dashboard",
+        &[
+            "TestATour",
+            "TestATwinOfSeveralMembers",
+            "TestAWatchLeavesAMemberThatHangsBehindALoadBalancer",
+            "TestEveryPageDuringARollingRestart",
+            "TestFirefox",
+            "TestHAProxy",
+        ],
+    ),
+    ("overload", &["TestAFloodOfAnswersHoldsNobodyUp", "TestStalledConnectionsWithLittleMemory"]),
+    ("stories", &["TestAdoptionAndRetirement", "TestDeployRefusesMistakes", "TestSites"]),
+    ("migration", &["TestAStopSavesTheLastWriteOfALargeStoreWithItsLogElsewhere"]),
     (
         "budgets",
         &[
