@@ -90,7 +90,7 @@ impl<'a> BackupReader<'a> {
         Self { accepts_differences, ..self }
     }
 
-    /// Shows the store to `before_compaction` each time before old versions are removed from it, and at the restore point.
+    /// Shows the store to `before_compaction` at the base, each time before old versions are removed, and at the restore point.
     pub fn observed_by(self, before_compaction: &'a dyn Fn(&Store)) -> Self {
         Self { before_compaction, ..self }
     }
@@ -157,6 +157,7 @@ impl<'a> BackupReader<'a> {
         let checkpoint = self.load_into(&mut builder, progress)?;
         builder.finish(checkpoint)?;
         let mut store = Store::open(disk, directory, config, Bootstrap::default())?;
+        (self.before_compaction)(&store);
         let reached = self.replay(&mut store, progress)?;
         Ok((store, reached))
     }

@@ -3,9 +3,11 @@ package backup
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -101,10 +103,61 @@ func TestAHistorySinceAPointCrossesTheGapsThatACopyCovers(t *testing.T) {
 	p.start(s)
 	after := PutKey(t, s, "web/a", "")
 	p.expect(p.ctl(s, "compaction", p.write(s, "uploaded")), 0, "compacted")
+	inBoth := PutKey(t, s, "web/a", "")
+	p.write(s, "uploaded")
 
 	for _, since := range []any{before, "1h ago"} {
-		p.expectRevisions(p.historySince(s, since, "--backup", p.path), before, between, after)
+		p.expectRevisions(p.historySince(s, since, "--backup", p.path), before, between, after, inBoth)
 	}
+}
+
+func TestAHistorySinceATimeBeforeTheBackupNeedsNoOlderRevision(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	PutKey(t, s, "web/a", "")
+	p.expect(p.ctl(s, "compaction", fmt.Sprint(PutKey(t, s, "web/a", ""))), 0, "compacted")
+	s.AwaitTimeMark()
+	since := nextSecond(t, 2)
+	nextSecond(t, 1)
+	wanted := PutKey(t, s, "web/a", "")
+	p.start(s)
+	p.expect(p.ctl(s, "compaction", p.write(s, "compacted")), 0, "compacted")
+	p.write(s, "the compaction is uploaded")
+
+	p.expectRevisions(p.historySince(s, since, "--backup", p.path), wanted)
+}
+
+func TestAHistorySinceAPointNeedsOnlyThePermissionForItsPrefix(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	wanted := PutKey(t, s, "web/a", "")
+	for _, line := range []string{"user add root:r", "user grant-role root root", "user add web:w", "role add web",
+		"role grant-permission web read web/ --prefix", "user grant-role web web", "auth enable"} {
+		p.expect(p.ctl(s, strings.Fields(line)...), 0, "")
+	}
+	for _, since := range []any{wanted, "1h ago"} {
+		p.expectRevisions(p.historySince(s, since, "--user=web:w"), wanted)
+	}
+}
+
+// A data directory that is put back has the cluster's ID and timeline, and assigns the backup's revisions again.
+func TestAHistorySinceAPointRefusesABackupWithOtherWrites(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	first, earlier := PutKey(t, s, "web/a", ""), filepath.Join(t.TempDir(), "data")
+	Stop(s)
+	Must(t, os.CopyFS(earlier, os.DirFS(s.DataDir)))
+	p.start(Begun(s))
+	PutKey(t, s, "web/lost", "")
+	PutKey(t, s, "web/lost", "")
+	p.write(s, "uploaded")
+	Stop(s)
+
+	s.DataDir = earlier
+	compacted := PutKey(t, Begun(s), "other", "")
+	p.expect(p.ctl(s, "compaction", fmt.Sprint(compacted)), 0, "compacted")
+	PutKey(t, s, "other", "")
+	p.expectRefusal(p.historySince(s, first, "--backup", p.path), "other writes than this cluster")
 }
 
 func TestAHistorySinceATimeDropsNoWriteWhoseTimeIsUnknown(t *testing.T) {

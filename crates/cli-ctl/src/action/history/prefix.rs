@@ -21,7 +21,7 @@ use crate::client::Client;
 /// How many keys of a revision are named.
 const KEYS_MAX: usize = 3;
 const COMPACTED_MEANWHILE: &str =
-    "the history was compacted meanwhile, so this list is incomplete. Repeat the command with --backup=URL";
+    "the history was compacted meanwhile, so this list is incomplete. Repeat the command, with --backup=URL";
 
 /// The puts and deletions of one revision below the prefix.
 #[derive(Default)]
@@ -34,6 +34,11 @@ pub(super) struct Summary {
 }
 
 impl Summary {
+    /// Returns what a backup and a cluster must agree on.
+    pub(super) fn outline(&self) -> (i64, i64, u64, u64) {
+        (self.origin.revision, self.origin.unix_s, self.puts, self.deletions)
+    }
+
     pub(super) fn print(&self, format: Format) -> Result<(), Failure> {
         if format == Format::Json {
             let mut object = author_json(&self.origin);
@@ -68,7 +73,8 @@ pub(super) struct Writes {
     summaries: BTreeMap<i64, Summary>,
     /// The revision up to which a compaction has removed some of the wanted ones, or 0.
     pub(super) compacted: i64,
-    pub(super) cluster_id: u64,
+    /// It has the newest revision that was read.
+    pub(super) header: pb::ResponseHeader,
 }
 
 /// Reads the writes that follow the revision `after`.
@@ -76,8 +82,8 @@ pub(super) async fn read_writes(client: &mut Client, prefix: &[u8], after: i64) 
     ensure_exact_progress(client, "Use `watch --prefix --rev=N`").await?;
     let (key, range_end) = range_of(prefix);
     let range = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
-    let pb::ResponseHeader { revision: newest, cluster_id, .. } =
-        client.call_without_deadline(range.clone()).await?.header.unwrap_or_default();
+    let header = client.call_without_deadline(range.clone()).await?.header.unwrap_or_default();
+    let newest = header.revision;
 
     let (mut summaries, mut compacted) = (BTreeMap::new(), 0);
     // The watch begins one revision early, because some releases of etcd omit a deletion at the revision of a compaction.
@@ -88,7 +94,7 @@ pub(super) async fn read_writes(client: &mut Client, prefix: &[u8], after: i64) 
         (summaries, compacted) = (BTreeMap::new(), revision);
     }
     summaries.remove(&after);
-    Ok(Writes { summaries, compacted, cluster_id })
+    Ok(Writes { summaries, compacted, header })
 }
 
 impl Writes {

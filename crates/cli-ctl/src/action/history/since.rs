@@ -3,6 +3,7 @@
 //! Invariant: the command prints all of them, or nothing. An undo of a part would leave damage behind, and a pipeline hides exit codes.
 
 use std::cell::RefCell;
+use std::ops::RangeInclusive;
 
 use anyhow::{Result, ensure};
 use quorate_cli_common::failure::Failure;
@@ -10,15 +11,17 @@ use quorate_cli_common::point::{Point, now_s};
 use quorate_cli_common::print::Format;
 use quorate_datadir::from_backup::RestorePoint;
 use quorate_go_compat::flags::Values;
+use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::quoratepb::{KeyVersion, StatusQuery};
 use quorate_store::meta::times::SKEW_S_MAX;
 
 use super::prefix::{Summary, read_writes, stored_writes};
 use super::{backup, find_backup};
-use crate::action::revision::newest;
 use crate::client::Client;
 
 const NO_TIMES: &str = "the server does not know when these revisions were written, so give a revision in --since";
+const DIFFERS: &str =
+    "the backup has other writes than this cluster at the same revisions. Check `quorate ctl backup status`";
 const ADD_BACKUP: &str = "Add --backup=URL, or give a later --since";
 const READ_ALONE: &str = "Without --since, --backup lists what one backup series has. --backup-order chooses an earlier series, \
                           such as the one before a recovery or a key rotation";
@@ -55,18 +58,18 @@ pub(super) async fn print(
     since: Point,
     values: &Values,
 ) -> Result<(), Failure> {
-    if since.is_after(newest(client).await? + 1, now_s() + SKEW_S_MAX) {
-        return Err(Failure::failed(
-            "--since is in the future. A plain number is a revision, and Z in a time means UTC",
-        ));
-    }
     let (preceding, knows_times) = match since {
         Point::Revision(revision) => (Some(revision - 1), true),
         Point::Time { unix_s } => revision_before(client, unix_s).await?,
     };
 
     let writes = read_writes(client, prefix, preceding.unwrap_or(0)).await?;
-    let (compacted, cluster_id) = (writes.compacted, writes.cluster_id);
+    let (compacted, ResponseHeader { revision: newest, cluster_id, .. }) = (writes.compacted, writes.header);
+    if since.is_after(newest + 1, now_s() + SKEW_S_MAX) {
+        return Err(Failure::failed(
+            "--since is in the future. A plain number is a revision, and Z in a time means UTC",
+        ));
+    }
     if compacted > 0 && values.text("backup").is_empty() {
         let reason =
             format!("the history is compacted up to revision {compacted}, so the list could lack writes. {ADD_BACKUP}");
@@ -88,9 +91,9 @@ pub(super) async fn print(
         // The backup's storage may be dropped only on a thread that can block.
         let reading = tokio::task::spawn_blocking(move || {
             ensure_own(&found, cluster_id, timeline)?;
-            add_compacted(list, &found, &prefix, compacted)
+            anyhow::Ok((add_compacted(list, &found, &prefix, compacted + 1..=newest, &recent)?, recent))
         });
-        list = reading.await.map_err(anyhow::Error::from)??;
+        (list, recent) = reading.await.map_err(anyhow::Error::from)??;
     }
     recent.into_iter().try_for_each(|summary| list.add(summary))?;
     list.summaries.iter().try_for_each(|summary| summary.print(format))
@@ -120,8 +123,15 @@ fn ensure_own(found: &RestorePoint, cluster_id: u64, timeline: u64) -> Result<()
     Ok(())
 }
 
-/// Adds the backup's revisions up to `compacted`. It blocks.
-fn add_compacted(list: List, found: &RestorePoint, prefix: &[u8], compacted: i64) -> Result<List> {
+/// Adds the backup's revisions before `kept`, which are the revisions that the cluster still has. It blocks.
+fn add_compacted(
+    list: List,
+    found: &RestorePoint,
+    prefix: &[u8],
+    kept: RangeInclusive<i64>,
+    recent: &[Summary],
+) -> Result<List> {
+    let compacted = kept.start() - 1;
     let (since, list) = (list.since, RefCell::new(list));
     let end = backup::read(found, Some(since), |reader, seen| {
         let mut list = list.borrow_mut();
@@ -134,14 +144,21 @@ fn add_compacted(list: List, found: &RestorePoint, prefix: &[u8], compacted: i64
             lost <= seen.max(list.preceding.unwrap_or(0)),
             "the backup lacks changes up to revision {lost}, so the list could lack writes. {READ_ALONE}"
         );
-        let mut summaries = stored_writes(reader, prefix, seen)?.into_values();
-        summaries.try_for_each(|summary| if summary.origin.revision <= compacted { list.add(summary) } else { Ok(()) })
+        let mut summaries = stored_writes(reader, prefix, seen)?;
+        let later = summaries.split_off(kept.start());
+
+        // A copy of a data directory has the same IDs, and a proxy's namespace has other keys. Only their writes tell.
+        let shared = seen.max(reader.pruned_revision()).max(compacted) + 1..=reader.revision().min(*kept.end());
+        let is_shared = |summary: &&Summary| shared.contains(&summary.origin.revision);
+        let in_backup = later.values().filter(is_shared).map(Summary::outline);
+        ensure!(in_backup.eq(recent.iter().filter(is_shared).map(Summary::outline)), DIFFERS);
+        summaries.into_values().try_for_each(|summary| list.add(summary))
     })?;
 
     ensure!(
         end >= compacted,
         "the backup ends at revision {end}, and the history is compacted up to revision {compacted}, so the list could lack \
-         writes. Check `quorate ctl backup status`"
+         writes. Check `quorate ctl backup status`. {READ_ALONE}"
     );
     Ok(list.into_inner())
 }
