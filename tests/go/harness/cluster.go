@@ -8,6 +8,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 const (
@@ -149,19 +150,31 @@ func (c *Cluster) Equal() {
 		c.t.Fatal(err)
 	}
 	revision := status.Header.Revision
-	hashes := map[uint32][]string{}
-	for _, s := range c.Members {
-		maintenance := pb.NewMaintenanceClient(s.Conn())
-		Eventually(c.t, ReadyLimit, "the hash of "+s.Name, func() error {
+
+	// A hash depends on the last compaction, and a client may compact between two calls.
+	var hashes map[uint32][]string
+	Eventually(c.t, ReadyLimit, "hashes after the same compaction", func() error {
+		hashes = map[uint32][]string{}
+		compactions := map[int64]bool{}
+		for _, s := range c.Members {
 			ctx, cancel := context.WithTimeout(context.Background(), CallLimit)
-			defer cancel()
-			reply, err := maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
-			if err == nil {
-				hashes[reply.Hash] = append(hashes[reply.Hash], s.Name)
+			reply, err := pb.NewMaintenanceClient(s.Conn()).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
+			cancel()
+			if rpctypes.Error(err) == rpctypes.ErrCompacted {
+				if status, err := s.Status(); err == nil {
+					revision = status.Header.Revision
+				}
 			}
-			return err
-		})
-	}
+			if err != nil {
+				return Wanted("%s: %v", s.Name, err)
+			}
+			hashes[reply.Hash], compactions[reply.CompactRevision] = append(hashes[reply.Hash], s.Name), true
+		}
+		if len(compactions) > 1 {
+			return Wanted("the members are compacted at %v", compactions)
+		}
+		return nil
+	})
 	if len(hashes) != 1 {
 		c.t.Errorf("the members differ at revision %d: %v", revision, hashes)
 	}
