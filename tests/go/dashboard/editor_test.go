@@ -192,18 +192,6 @@ func TestTheEditor(t *testing.T) {
 		}
 	})
 
-	part("a value that is too large", func(t *testing.T, p *page) {
-		put(t, client, "large", "v")
-		p.edit("large", "")
-		// The field is emptied at once, because the browser would take seconds to draw the text.
-		do(p, chromedp.Evaluate[bool](`{
-			const type = text => Object.assign($("editor-value"), { value: text }).dispatchEvent(new Event("input"));
-			type("v".repeat(5e6)), $("save").click(), type("");
-		}`))
-		p.await("#editor-note", "larger than the cluster accepts")
-		p.press("Cancel")
-	})
-
 	part("a new key gets the listed prefix", func(t *testing.T, p *page) {
 		for _, prefix := range []string{"one/", "two/"} {
 			p.visit("#keys?prefix=" + prefix)
@@ -256,4 +244,19 @@ func TestNotations(t *testing.T) {
 	if one, other := valueOf(t, client, "b\xfe"), valueOf(t, client, "path"); one != "one\r\n" || other != `D:\xdata` {
 		t.Errorf("the values became %q and %q", one, other)
 	}
+}
+
+func TestTheEditorExplainsAValueThatIsTooLarge(t *testing.T) {
+	// With the default limit, a busy browser needs so long for the value that the page's call times out.
+	s := Single(t, Programs(t).Server, "--max-request-bytes=10000")
+	put(t, Client(t, s), "large", "v")
+	p := open(t, s, "#keys")
+	p.edit("large", "")
+
+	// gRPC allows 512 KiB more than the limit. The field is emptied at once, because the browser would be slow to draw the text.
+	do(p, chromedp.Evaluate[bool](`{
+		const type = text => Object.assign($("editor-value"), { value: text }).dispatchEvent(new Event("input"));
+		type("v".repeat(6e5)), $("save").click(), type("");
+	}`))
+	p.await("#editor-note", "larger than the cluster accepts")
 }
