@@ -38,6 +38,12 @@ func TestTheChart(t *testing.T) {
 		"Quota": underAQuota,
 	}
 
+	for _, name := range proceduresOfCI {
+		if procedures[name] == nil {
+			t.Fatalf("CI names the procedure %s, which does not exist", name)
+		}
+	}
+
 	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.
 	var all sync.WaitGroup
 	for name, procedure := range procedures {

@@ -247,7 +247,7 @@ func TestNotations(t *testing.T) {
 }
 
 func TestTheEditorExplainsAValueThatIsTooLarge(t *testing.T) {
-	// With the default limit, a busy browser needs so long for the value that the page's call times out.
+	// With a low limit the value is small, so the browser's speed does not matter for the page's timeout.
 	s := Single(t, Programs(t).Server, "--max-request-bytes=10000")
 	put(t, Client(t, s), "large", "v")
 	p := open(t, s, "#keys")
