@@ -160,6 +160,36 @@ func TestAHistorySinceAPointRefusesABackupWithOtherWrites(t *testing.T) {
 	p.expectRefusal(p.historySince(s, first, "--backup", p.path), "other writes than this cluster")
 }
 
+// Through the proxy, web/ stands for tenant/web/. The backup's web/ belongs to someone else.
+func TestABackupIsNotCombinedWithTheNamespaceOfAProxy(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	PutKey(t, s, "web/foreign", "secret")
+	good := PutKey(t, s, "tenant/web/a", "good")
+	bad := PutKey(t, s, "tenant/web/a", "bad")
+	p.expect(p.ctl(s, "compaction", p.write(s, "uploaded")), 0, "compacted")
+	proxy := s.StartProxy("--namespace=tenant/")
+
+	p.expectRefusal(p.historySince(proxy, good, "--backup", p.path), "gRPC proxy with --namespace")
+	series, err := filepath.Glob(filepath.Join(p.path, "2*"))
+	Must(t, err)
+	for _, point := range []string{fmt.Sprint("--to=", good), fmt.Sprint("--undo=", bad)} {
+		for _, order := range []string{"", filepath.Base(series[0])} {
+			got := p.ctl(proxy, "rollback", "web/", point, "--backup", p.path, "--backup-order="+order)
+			p.expectRefusal(got, "gRPC proxy with --namespace")
+		}
+	}
+	if got := p.ctl(proxy, "get", "web/", "--prefix").Stdout; got != "web/a\nbad\n" {
+		t.Fatalf("the namespace has: %q", got)
+	}
+
+	recent := PutKey(t, s, "tenant/web/b", "")
+	p.expectRevisions(p.historySince(proxy, recent), recent)
+	p.expect(p.ctl(s.StartProxy(), "rollback", "tenant/web/", fmt.Sprint("--undo=", bad), "--backup", p.path), 0, "Rolled back 1 key")
+	p.expect(p.ctl(proxy, "get", "web/a"), 0, "good")
+}
+
 func TestAHistorySinceATimeDropsNoWriteWhoseTimeIsUnknown(t *testing.T) {
 	p := newPlace(t)
 	s := Single(t, Programs(t).Peer)

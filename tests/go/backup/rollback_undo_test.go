@@ -183,6 +183,7 @@ func TestAnUndoRestoresNoKeyThatWasWrittenAndDeletedAgain(t *testing.T) {
 		second := a.delete("")
 
 		a.undo([]int64{first}, fmt.Sprintf(`keep    "web/b": changed again since, at %d-%d`, good, second), "web/a old")
+		a.undo([]int64{second}, "1 key to write", "web/a old", "--dry-run")
 		a.undo([]int64{second}, "A deletion of a missing key leaves no trace", "web/a old web/b good")
 		a.undo([]int64{first, second}, "0 keys to write", "web/a old web/b good")
 	})
@@ -359,4 +360,17 @@ func TestAnUndoSaysWhatItsSourceLacks(t *testing.T) {
 	p.expect(p.ctl(s, "rollback", "web/", undo+",1000", "--backup", p.path), 1, "leads only to revision")
 	p.expect(p.ctl(s, "get", "web/", "--prefix", "--keys-only"), 0, "web/created\n\nweb/rewritten\n")
 	p.expect(p.ctl(s, "history", "web/"), 0, "add --prefix")
+}
+
+func TestARollbackThroughAProxyIsBoundToTheClusterBehindIt(t *testing.T) {
+	p := newPlace(t)
+	for _, program := range []string{Programs(t).Server, Programs(t).Peer} {
+		s := Single(t, program)
+		put, err := Client(t, s).Put(t.Context(), "web/a", "")
+		Must(t, err)
+		proxy := s.StartProxy()
+
+		p.expect(p.ctl(proxy, "rollback", "web/", "--to=1", "--only-cluster=0"), 1, "Nothing was changed")
+		p.expect(p.ctl(proxy, "rollback", "web/", "--to=1", fmt.Sprintf("--only-cluster=%x", put.Header.ClusterId)), 0, "Rolled back 1 key")
+	}
 }

@@ -5,6 +5,7 @@
 mod backup;
 mod prefix;
 mod since;
+mod summary;
 mod value;
 
 use std::pin::pin;

@@ -32,6 +32,7 @@ pub(crate) mod member_keep;
 mod nested;
 pub(crate) mod only_cluster;
 pub(crate) mod pages;
+mod proxy_namespace;
 pub(crate) mod queue;
 pub(crate) mod register;
 pub(crate) mod render;

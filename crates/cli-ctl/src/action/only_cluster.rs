@@ -32,8 +32,14 @@ pub(super) async fn about(client: &mut Client, deadline: Deadline) -> Result<Sta
     }
 }
 
-async fn cluster_id(client: &mut Client) -> Result<u64, CallError> {
-    Ok(client.call_with_timeout(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id)
+/// Returns the cluster ID. It needs no permission, and at a member also no quorum.
+pub(super) async fn cluster_id(client: &mut Client) -> Result<u64, CallError> {
+    let id_in = |header: Option<pb::ResponseHeader>| header.unwrap_or_default().cluster_id;
+    match id_in(client.call_with_timeout(pb::MemberListRequest::default()).await?.header) {
+        // A gRPC proxy answers MemberList itself, without the ID, but passes this call on.
+        0 => Ok(id_in(client.call_with_timeout(pb::LeaseTimeToLiveRequest::default()).await?.header)),
+        id => Ok(id),
+    }
 }
 
 /// Returns the flag that binds a command to the client's cluster.

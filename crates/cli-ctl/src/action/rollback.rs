@@ -35,7 +35,8 @@ pub(super) use self::revisions::undo_list;
 use self::selection::Selection;
 use self::write::{WriteProgress, commit};
 use super::change::{Change, shows_values};
-use super::only_cluster::ensure_cluster;
+use super::only_cluster::{cluster_id, ensure_cluster};
+use super::proxy_namespace::ensure_no_namespace;
 use super::revision::{point, revision_of, time_of};
 use crate::client::Client;
 use crate::invocation::Invocation;
@@ -307,12 +308,12 @@ async fn from_backup(invocation: &Invocation, client: &mut Client, point: Point)
         )));
     }
 
-    let (series, is_chosen) = (&outcome.plan.series, !invocation.values.text("backup-order").is_empty());
-    if let (Some(manifest), false) = (&series.manifest, is_chosen) {
-        let others = outcome.plan.other_cluster_note.as_ref().map_or_else(String::new, |note| format!(" {note}"));
-        let own_id =
-            client.call_with_timeout(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id;
-        if manifest.cluster_id != own_id {
+    let (series, own_id) = (&outcome.plan.series, cluster_id(client).await?);
+    match &series.manifest {
+        // The operator has chosen another cluster's keys, and may want them inside a namespace.
+        Some(manifest) if manifest.cluster_id != own_id && !invocation.values.text("backup-order").is_empty() => {}
+        Some(manifest) if manifest.cluster_id != own_id => {
+            let others = outcome.plan.other_cluster_note.as_ref().map_or_else(String::new, |note| format!(" {note}"));
             return Err(Failure::failed(format!(
                 "that restore point belongs to cluster {:x}, and this is cluster {own_id:x}.{others} To write \
                  those values here, add \
@@ -320,6 +321,7 @@ async fn from_backup(invocation: &Invocation, client: &mut Client, point: Point)
                 manifest.cluster_id, series.directory
             )));
         }
+        _ => ensure_no_namespace(client).await?,
     }
 
     quorate_cli_common::restored::print_notes(&outcome);

@@ -4,69 +4,21 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_cli_common::failure::{CallError, Failure};
-use quorate_cli_common::print::{Format, write_out};
+use quorate_cli_common::print::Format;
 use quorate_datadir::from_backup::RestorePoint;
-use quorate_go_compat::{counted, escape, quote};
 use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::mvccpb::{Event, event::EventType};
 use quorate_proto::quoratepb::{HistoryRequest, KeyVersion};
 use quorate_store::kv::range::KeyRange;
 use quorate_store::reader::StoreReader;
 
-use super::{author_json, backup, ensure_exact_progress, print_line, read};
+use super::summary::{Summaries, Summary};
+use super::{backup, ensure_exact_progress, read};
 use crate::action::pages::range_of;
 use crate::client::Client;
 
-/// How many keys of a revision are named.
-const KEYS_MAX: usize = 3;
 const COMPACTED_MEANWHILE: &str =
     "the history was compacted meanwhile, so this list is incomplete. Repeat the command, with --backup=URL";
-
-/// The puts and deletions of one revision below the prefix.
-#[derive(Default)]
-pub(super) struct Summary {
-    /// The revision and its author, without a value.
-    pub(super) origin: KeyVersion,
-    puts: u64,
-    deletions: u64,
-    first_keys: Vec<Bytes>,
-}
-
-impl Summary {
-    /// Returns what a backup and a cluster must agree on.
-    pub(super) fn outline(&self) -> (i64, i64, u64, u64) {
-        (self.origin.revision, self.origin.unix_s, self.puts, self.deletions)
-    }
-
-    pub(super) fn print(&self, format: Format) -> Result<(), Failure> {
-        if format == Format::Json {
-            let mut object = author_json(&self.origin);
-            (object["put"], object["deleted"]) = (self.puts.into(), self.deletions.into());
-            object["first_keys"] = self.first_keys.iter().map(|key| escape(key)).collect();
-            return write_out(format!("{object}\n").as_bytes());
-        }
-
-        let count = |(verb, count)| (count > 0).then(|| format!("{verb} {}", counted(count, "key")));
-        let counts: Vec<String> =
-            [("put", self.puts), ("deleted", self.deletions)].into_iter().filter_map(count).collect();
-        let keys: Vec<String> = self.first_keys.iter().map(|key| quote(key)).collect();
-        let more = if self.puts + self.deletions > KEYS_MAX as u64 { ", ..." } else { "" };
-        print_line(&self.origin, &format!("{}: {}{more}", counts.join(" and "), keys.join(", ")))
-    }
-}
-
-/// Counts an event, and returns the summary of its revision.
-fn record(summaries: &mut BTreeMap<i64, Summary>, event: Event) -> &mut Summary {
-    let is_put = event.r#type() == EventType::Put;
-    let kv = event.kv.unwrap_or_default();
-    let summary = summaries.entry(kv.mod_revision).or_default();
-    summary.origin.revision = kv.mod_revision;
-    *(if is_put { &mut summary.puts } else { &mut summary.deletions }) += 1;
-    // A slice would keep its whole response in memory.
-    summary.first_keys.extend((summary.first_keys.len() < KEYS_MAX).then(|| Bytes::copy_from_slice(&kv.key)));
-    summary
-}
 
 /// The writes of a prefix that a cluster has.
 pub(super) struct Writes {
@@ -85,14 +37,17 @@ pub(super) async fn read_writes(client: &mut Client, prefix: &[u8], after: i64) 
     let header = client.call_without_deadline(range.clone()).await?.header.unwrap_or_default();
     let newest = header.revision;
 
-    let (mut summaries, mut compacted) = (BTreeMap::new(), 0);
+    let (mut summaries, mut compacted) = (Summaries::default(), 0);
     // The watch begins one revision early, because some releases of etcd omit a deletion at the revision of a compaction.
     while after.max(compacted) < newest
-        && let Err(revision) =
-            read(client, &range, after.max(compacted + 1), newest, |event| _ = record(&mut summaries, event)).await?
+        && let Err(revision) = read(client, &range, after.max(compacted + 1), newest, |event| {
+            summaries.record(event, KeyVersion::default())
+        })
+        .await?
     {
-        (summaries, compacted) = (BTreeMap::new(), revision);
+        (summaries, compacted) = (Summaries::default(), revision);
     }
+    let mut summaries = summaries.finish()?;
     summaries.remove(&after);
     Ok(Writes { summaries, compacted, header })
 }
@@ -133,11 +88,9 @@ impl Writes {
 /// Returns the writes that a restored store has after a revision.
 pub(super) fn stored_writes(reader: &StoreReader, prefix: &[u8], after: i64) -> anyhow::Result<BTreeMap<i64, Summary>> {
     let (key, range_end) = range_of(prefix);
-    let mut summaries = BTreeMap::new();
-    reader.stored_events(&KeyRange::new(key, range_end), after, |event, version| {
-        record(&mut summaries, event).origin = KeyVersion { value: Bytes::new(), ..version };
-    })?;
-    Ok(summaries)
+    let mut summaries = Summaries::default();
+    reader.stored_events(&KeyRange::new(key, range_end), after, |event, origin| summaries.record(event, origin))?;
+    summaries.finish()
 }
 
 pub(super) async fn from_cluster(client: &mut Client, prefix: &[u8], format: Format) -> Result<(), Failure> {

@@ -15,8 +15,10 @@ use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::quoratepb::{KeyVersion, StatusQuery};
 use quorate_store::meta::times::SKEW_S_MAX;
 
-use super::prefix::{Summary, read_writes, stored_writes};
+use super::prefix::{read_writes, stored_writes};
+use super::summary::{Size, Summary};
 use super::{backup, find_backup};
+use crate::action::proxy_namespace::ensure_no_namespace;
 use crate::client::Client;
 
 const NO_TIMES: &str = "the server does not know when these revisions were written, so give a revision in --since";
@@ -32,6 +34,7 @@ struct List {
     /// The newest revision that is known to precede the point.
     preceding: Option<i64>,
     summaries: Vec<Summary>,
+    size: Size,
 }
 
 impl List {
@@ -45,9 +48,10 @@ impl List {
         ensure!(unix_s != 0 || self.preceding.is_some(), NO_TIMES);
         // Once the list has begun, a clock that was set back hides no revision.
         if !self.summaries.is_empty() || unix_s == 0 || !self.since.is_after(revision, unix_s) {
+            self.size.add(summary.bytes());
             self.summaries.push(summary);
         }
-        Ok(())
+        self.size.ensure_fits()
     }
 }
 
@@ -84,8 +88,9 @@ pub(super) async fn print(
     };
     writes.with_authors(client, keep).await?;
 
-    let mut list = List { since, preceding, summaries: Vec::new() };
+    let mut list = List { since, preceding, summaries: Vec::new(), size: Size::default() };
     if compacted > 0 {
+        ensure_no_namespace(client).await?;
         let timeline = client.call_with_timeout(StatusQuery { release: true, ..Default::default() }).await?.timeline;
         let (found, prefix) = (find_backup(values).await?, prefix.to_vec());
         // The backup's storage may be dropped only on a thread that can block.
@@ -147,7 +152,7 @@ fn add_compacted(
         let mut summaries = stored_writes(reader, prefix, seen)?;
         let later = summaries.split_off(kept.start());
 
-        // A copy of a data directory has the same IDs, and a proxy's namespace has other keys. Only their writes tell.
+        // A copy of a data directory has the same IDs, so only its writes tell.
         let shared = seen.max(reader.pruned_revision()).max(compacted) + 1..=reader.revision().min(*kept.end());
         let is_shared = |summary: &&Summary| shared.contains(&summary.origin.revision);
         let in_backup = later.values().filter(is_shared).map(Summary::outline);
