@@ -167,27 +167,28 @@ func TestABackupIsNotCombinedWithTheNamespaceOfAProxy(t *testing.T) {
 	p.start(s)
 	PutKey(t, s, "web/foreign", "secret")
 	good := PutKey(t, s, "tenant/web/a", "good")
-	bad := PutKey(t, s, "tenant/web/a", "bad")
+	undo := fmt.Sprint("--undo=", PutKey(t, s, "tenant/web/a", "bad"))
 	p.expect(p.ctl(s, "compaction", p.write(s, "uploaded")), 0, "compacted")
-	proxy := s.StartProxy("--namespace=tenant/")
-
-	p.expectRefusal(p.historySince(proxy, good, "--backup", p.path), "gRPC proxy with --namespace")
 	series, err := filepath.Glob(filepath.Join(p.path, "2*"))
 	Must(t, err)
-	for _, point := range []string{fmt.Sprint("--to=", good), fmt.Sprint("--undo=", bad)} {
-		for _, order := range []string{"", filepath.Base(series[0])} {
-			got := p.ctl(proxy, "rollback", "web/", point, "--backup", p.path, "--backup-order="+order)
-			p.expectRefusal(got, "gRPC proxy with --namespace")
+
+	// A proxy runs the program that is installed for its server.
+	for _, program := range []string{Programs(t).Peer, Programs(t).Server} {
+		s.Install(program)
+		proxy := s.StartProxy("--namespace=tenant/")
+		p.expectRefusal(p.historySince(proxy, good, "--backup", p.path), "is a gRPC proxy")
+		for _, point := range []string{fmt.Sprint("--to=", good), undo} {
+			for _, order := range []string{"", filepath.Base(series[0])} {
+				got := p.ctl(proxy, "rollback", "web/", point, "--backup", p.path, "--backup-order="+order)
+				p.expectRefusal(got, "is a gRPC proxy")
+			}
 		}
 	}
-	if got := p.ctl(proxy, "get", "web/", "--prefix").Stdout; got != "web/a\nbad\n" {
-		t.Fatalf("the namespace has: %q", got)
-	}
 
-	recent := PutKey(t, s, "tenant/web/b", "")
-	p.expectRevisions(p.historySince(proxy, recent), recent)
-	p.expect(p.ctl(s.StartProxy(), "rollback", "tenant/web/", fmt.Sprint("--undo=", bad), "--backup", p.path), 0, "Rolled back 1 key")
-	p.expect(p.ctl(proxy, "get", "web/a"), 0, "good")
+	p.expect(p.ctl(s, "rollback", "tenant/web/", undo, "--backup", p.path), 0, "Rolled back 1 key")
+	if got := p.ctl(s, "get", "tenant/", "--prefix").Stdout; got != "tenant/web/a\ngood\n" {
+		t.Errorf("the namespace has: %q", got)
+	}
 }
 
 func TestAHistorySinceATimeDropsNoWriteWhoseTimeIsUnknown(t *testing.T) {
@@ -207,7 +208,7 @@ func TestAHistorySinceATimeDropsNoWriteWhoseTimeIsUnknown(t *testing.T) {
 }
 
 // The same flags give the same cluster ID.
-func TestAHistorySinceAPointRefusesTheBackupOfAnotherTimeline(t *testing.T) {
+func TestAHistoryAndARollbackRefuseTheBackupOfAnotherTimeline(t *testing.T) {
 	p := newPlace(t)
 	s := Single(t, Programs(t).Server)
 	p.start(s)
@@ -219,6 +220,13 @@ func TestAHistorySinceAPointRefusesTheBackupOfAnotherTimeline(t *testing.T) {
 	PutKey(t, Begun(s), "web/new", "")
 	p.expect(p.ctl(s, "compaction", fmt.Sprint(PutKey(t, s, "later", ""))), 0, "compacted")
 	p.expectRefusal(p.historySince(s, first, "--backup", p.path), "from another cluster, or from before a recovery")
+
+	rollback := []string{"rollback", "web/", fmt.Sprint("--to=", first), "--backup", p.path}
+	refusal := p.ctl(s, rollback...)
+	p.expectRefusal(refusal, "another cluster with the same ID")
+	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/new")
+	advice := strings.Fields(refusal.Stderr)
+	p.expect(p.ctl(s, append(rollback, advice[len(advice)-1])...), 0, "Rolled back 2 keys")
 }
 
 func TestAHistorySinceAPointRefusesALaterOrForeignBackup(t *testing.T) {

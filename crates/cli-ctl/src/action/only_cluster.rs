@@ -33,7 +33,7 @@ pub(super) async fn about(client: &mut Client, deadline: Deadline) -> Result<Sta
 }
 
 /// Returns the cluster ID. It needs no permission, and at a member also no quorum.
-pub(super) async fn cluster_id(client: &mut Client) -> Result<u64, CallError> {
+async fn cluster_id(client: &mut Client) -> Result<u64, CallError> {
     let id_in = |header: Option<pb::ResponseHeader>| header.unwrap_or_default().cluster_id;
     match id_in(client.call_with_timeout(pb::MemberListRequest::default()).await?.header) {
         // A gRPC proxy answers MemberList itself, without the ID, but passes this call on.

@@ -35,8 +35,8 @@ pub(super) use self::revisions::undo_list;
 use self::selection::Selection;
 use self::write::{WriteProgress, commit};
 use super::change::{Change, shows_values};
-use super::only_cluster::{cluster_id, ensure_cluster};
-use super::proxy_namespace::ensure_no_namespace;
+use super::only_cluster::ensure_cluster;
+use super::own_backup::Identity;
 use super::revision::{point, revision_of, time_of};
 use crate::client::Client;
 use crate::invocation::Invocation;
@@ -300,6 +300,7 @@ async fn from_cluster(client: &mut Client, point: Point) -> Result<(Origin, Stat
 /// Reads the values of one point from a backup. A rollback deletes the keys that a restore point lacks, so the restore point must be
 /// exactly the wanted one.
 async fn from_backup(invocation: &Invocation, client: &mut Client, point: Point) -> Result<(Origin, State), Failure> {
+    let cluster = Identity::of(client).await?;
     let (restored, outcome) = Restored::at(point.into(), &invocation.values).await?;
     if let (Point::Time { .. }, Some(warning)) = (point, &outcome.plan.warning) {
         return Err(Failure::failed(format!(
@@ -308,20 +309,19 @@ async fn from_backup(invocation: &Invocation, client: &mut Client, point: Point)
         )));
     }
 
-    let (series, own_id) = (&outcome.plan.series, cluster_id(client).await?);
-    match &series.manifest {
-        // The operator has chosen another cluster's keys, and may want them inside a namespace.
-        Some(manifest) if manifest.cluster_id != own_id && !invocation.values.text("backup-order").is_empty() => {}
-        Some(manifest) if manifest.cluster_id != own_id => {
-            let others = outcome.plan.other_cluster_note.as_ref().map_or_else(String::new, |note| format!(" {note}"));
-            return Err(Failure::failed(format!(
-                "that restore point belongs to cluster {:x}, and this is cluster {own_id:x}.{others} To write \
-                 those values here, add \
-                 --backup-order={}",
-                manifest.cluster_id, series.directory
-            )));
-        }
-        _ => ensure_no_namespace(client).await?,
+    let series = &outcome.plan.series;
+    if !cluster.has_written(series) && invocation.values.text("backup-order").is_empty() {
+        let whose = match series.manifest.as_ref().map(|manifest| manifest.cluster_id) {
+            Some(id) if id != cluster.cluster_id => {
+                format!("belongs to cluster {id:x}, and this is cluster {:x}", cluster.cluster_id)
+            }
+            _ => "is from before a recovery or restore, or from another cluster with the same ID".to_owned(),
+        };
+        let others = outcome.plan.other_cluster_note.as_ref().map_or_else(String::new, |note| format!(" {note}"));
+        return Err(Failure::failed(format!(
+            "that restore point {whose}.{others} To write those values here, add --backup-order={}",
+            series.directory
+        )));
     }
 
     quorate_cli_common::restored::print_notes(&outcome);

@@ -25,8 +25,8 @@ pub(super) struct Writes {
     summaries: BTreeMap<i64, Summary>,
     /// The revision up to which a compaction has removed some of the wanted ones, or 0.
     pub(super) compacted: i64,
-    /// It has the newest revision that was read.
-    pub(super) header: pb::ResponseHeader,
+    /// The newest revision that was read.
+    pub(super) newest: i64,
 }
 
 /// Reads the writes that follow the revision `after`.
@@ -34,8 +34,7 @@ pub(super) async fn read_writes(client: &mut Client, prefix: &[u8], after: i64) 
     ensure_exact_progress(client, "Use `watch --prefix --rev=N`").await?;
     let (key, range_end) = range_of(prefix);
     let range = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
-    let header = client.call_without_deadline(range.clone()).await?.header.unwrap_or_default();
-    let newest = header.revision;
+    let newest = client.call_without_deadline(range.clone()).await?.header.unwrap_or_default().revision;
 
     let (mut summaries, mut compacted) = (Summaries::default(), 0);
     // The watch begins one revision early, because some releases of etcd omit a deletion at the revision of a compaction.
@@ -49,7 +48,7 @@ pub(super) async fn read_writes(client: &mut Client, prefix: &[u8], after: i64) 
     }
     let mut summaries = summaries.finish()?;
     summaries.remove(&after);
-    Ok(Writes { summaries, compacted, header })
+    Ok(Writes { summaries, compacted, newest })
 }
 
 impl Writes {

@@ -11,14 +11,13 @@ use quorate_cli_common::point::{Point, now_s};
 use quorate_cli_common::print::Format;
 use quorate_datadir::from_backup::RestorePoint;
 use quorate_go_compat::flags::Values;
-use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::quoratepb::{KeyVersion, StatusQuery};
 use quorate_store::meta::times::SKEW_S_MAX;
 
 use super::prefix::{read_writes, stored_writes};
 use super::summary::{Size, Summary};
 use super::{backup, find_backup};
-use crate::action::proxy_namespace::ensure_no_namespace;
+use crate::action::own_backup::Identity;
 use crate::client::Client;
 
 const NO_TIMES: &str = "the server does not know when these revisions were written, so give a revision in --since";
@@ -62,19 +61,23 @@ pub(super) async fn print(
     since: Point,
     values: &Values,
 ) -> Result<(), Failure> {
+    let cluster = match values.text("backup") {
+        "" => None,
+        _ => Some(Identity::of(client).await?),
+    };
     let (preceding, knows_times) = match since {
         Point::Revision(revision) => (Some(revision - 1), true),
         Point::Time { unix_s } => revision_before(client, unix_s).await?,
     };
 
     let writes = read_writes(client, prefix, preceding.unwrap_or(0)).await?;
-    let (compacted, ResponseHeader { revision: newest, cluster_id, .. }) = (writes.compacted, writes.header);
+    let (compacted, newest) = (writes.compacted, writes.newest);
     if since.is_after(newest + 1, now_s() + SKEW_S_MAX) {
         return Err(Failure::failed(
             "--since is in the future. A plain number is a revision, and Z in a time means UTC",
         ));
     }
-    if compacted > 0 && values.text("backup").is_empty() {
+    if compacted > 0 && cluster.is_none() {
         let reason =
             format!("the history is compacted up to revision {compacted}, so the list could lack writes. {ADD_BACKUP}");
         return Err(Failure::failed(if knows_times { &reason } else { NO_TIMES }));
@@ -89,13 +92,16 @@ pub(super) async fn print(
     writes.with_authors(client, keep).await?;
 
     let mut list = List { since, preceding, summaries: Vec::new(), size: Size::default() };
-    if compacted > 0 {
-        ensure_no_namespace(client).await?;
-        let timeline = client.call_with_timeout(StatusQuery { release: true, ..Default::default() }).await?.timeline;
+    if let (1.., Some(cluster)) = (compacted, cluster) {
         let (found, prefix) = (find_backup(values).await?, prefix.to_vec());
         // The backup's storage may be dropped only on a thread that can block.
         let reading = tokio::task::spawn_blocking(move || {
-            ensure_own(&found, cluster_id, timeline)?;
+            let series = &found.plan.series;
+            ensure!(
+                cluster.has_written(series),
+                "the backup series {} is from another cluster, or from before a recovery. {READ_ALONE}",
+                series.directory
+            );
             anyhow::Ok((add_compacted(list, &found, &prefix, compacted + 1..=newest, &recent)?, recent))
         });
         (list, recent) = reading.await.map_err(anyhow::Error::from)??;
@@ -112,20 +118,6 @@ async fn revision_before(client: &mut Client, unix_s: i64) -> Result<(Option<i64
         answer = client.call_with_timeout(StatusQuery { unix_s, ..Default::default() }).await?;
     }
     Ok(((answer.revision > 0).then_some(answer.revision), answer.revision > 0 || answer.oldest_unix_s > 0))
-}
-
-/// Refuses a backup whose revisions may stand for other writes than the cluster's.
-fn ensure_own(found: &RestorePoint, cluster_id: u64, timeline: u64) -> Result<()> {
-    let series = &found.plan.series;
-    let is_own = series.manifest.as_ref().is_some_and(|manifest| {
-        manifest.cluster_id == cluster_id && manifest.timeline.unwrap_or_default().id == timeline
-    });
-    ensure!(
-        is_own,
-        "the backup series {} is from another cluster, or from before a recovery. {READ_ALONE}",
-        series.directory
-    );
-    Ok(())
 }
 
 /// Adds the backup's revisions before `kept`, which are the revisions that the cluster still has. It blocks.
