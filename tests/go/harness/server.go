@@ -265,6 +265,11 @@ func (s *Server) Healthy() error {
 		return err
 	}
 	defer reply.Body.Close()
+	// Go drains an unread body in the background. The next request would meanwhile open a connection that it may never use, and real
+	// etcd does not end while such a connection is open.
+	if _, err := io.Copy(io.Discard, reply.Body); err != nil {
+		return err
+	}
 	if reply.StatusCode != http.StatusOK {
 		return Wanted("/health gives %s", reply.Status)
 	}
