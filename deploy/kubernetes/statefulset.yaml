@@ -4,7 +4,7 @@
 #
 # Clients in the cluster use http://quorate.NAMESPACE.svc:2379.
 #
-# `quorate:0.8.0` is a placeholder: replace it with the image that you built or mirrored. The image must have the
+# `quorate:0.9.0` is a placeholder: replace it with the image that you built or mirrored. The image must have the
 # program `quorate` on its PATH.
 #
 # The token keeps other pods from joining. But traffic is not encrypted here, any pod that can reach the client port can read and
@@ -115,7 +115,7 @@ spec:
                     app.kubernetes.io/name: quorate
       containers:
         - name: quorate
-          image: quorate:0.8.0
+          image: quorate:0.9.0
           command: [quorate, server]
           args:
             - --name=$(POD_NAME)

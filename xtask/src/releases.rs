@@ -9,8 +9,8 @@ use crate::cache;
 use crate::run::{cargo, plain_cargo, required, root};
 use crate::test_bin::{copy, test_bin};
 
-const VERSION: &str = "0.7.0";
-pub(crate) const COMMIT: &str = "0992b926";
+const VERSION: &str = "0.8.0";
+pub(crate) const COMMIT: &str = "a6620c84";
 /// The variable that names the release's program to the tests.
 pub(crate) const VARIABLE: &str = "LAST_RELEASE";
 

@@ -2,7 +2,6 @@
 
 use super::Request;
 use crate::auth::{Credentials, Tokens, sealed_session};
-use quorate_member::require_newest_level;
 use quorate_net::grpc::status::Status;
 use quorate_proto::quoratepb::AuthLogout;
 use quorate_proto::quoratepb::command::Operation;
@@ -10,7 +9,6 @@ use quorate_proto::quoratepb::command::Operation;
 const NO_TOKEN: &str = "The request has no token. A client certificate stays valid until it expires or is revoked.";
 const JWT: &str =
     "A JSON Web Token cannot be revoked. It stays valid until it expires, or until its user's password changes.";
-const UPGRADING: &str = "The token cannot be revoked until all members are upgraded. Changing the password revokes it.";
 
 /// The result of a logout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,9 +46,6 @@ impl Request {
             return Ok(Logout::Ended);
         };
 
-        if require_newest_level(handle, &self.api.peers).await.is_err() {
-            return Ok(Logout::Impossible(UPGRADING));
-        }
         let logout = AuthLogout { user: session.name.as_ref().to_owned(), session: login.id };
         handle.propose(None, Operation::AuthLogout(logout)).await?;
         tracing::info!("user-name" = &*session.name, "a user logged out");

@@ -9,7 +9,7 @@ use quorate_api_core::Authorized;
 use quorate_consensus::api::Refusal;
 use quorate_datadir::member_ids::added_member_id;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_member::{CallError, require_newest_level};
+use quorate_member::CallError;
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, MEMBER_BAD_URLS, UNHEALTHY};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
@@ -195,7 +195,6 @@ pub(super) async fn member_allow(call: &Authorized, request: MemberAllowRequest)
         return Err(Status::new(Code::InvalidArgument, limits));
     }
 
-    require_newest_level(call.member(), call.peers()).await?;
     call.propose(Operation::MemberAllow(MemberAllow { names })).await?;
     Ok(framed(&MemberAllowResponse { header: header(call) }))
 }

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use quorate_api_core::Authorized;
 use quorate_api_core::activity::Client;
 use quorate_go_compat::escape;
-use quorate_member::require_newest_level;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::activity_request::By;
@@ -16,7 +15,7 @@ use quorate_proto::quoratepb::{
     LimitResponse,
 };
 use quorate_store::apply::outcome::ReplyBody;
-use quorate_store::meta::limits::{is_same_limit, permanent_amount};
+use quorate_store::meta::limits::{is_same_limit};
 use std::net::IpAddr;
 
 /// The longest name of a limit's target, and the most limits that one request sets or removes.
@@ -120,12 +119,6 @@ pub(super) async fn limit(call: &Authorized, request: LimitRequest) -> Result<By
         change.set.push(limit);
     }
     change.remove = request.remove.into_iter().map(normalize_target).collect::<Result<_, _>>()?;
-
-    // Below level 6, a limit with an end would delete the permanent one.
-    let mut current = call.reader().access().limits().into_iter().filter_map(|status| status.limit);
-    if current.any(|old| change.set.iter().any(|new| permanent_amount(&old, new).is_some())) {
-        require_newest_level(call.member(), call.peers()).await?;
-    }
 
     let applied = call.propose(Operation::LimitChange(Box::new(change))).await?;
     match applied.body {

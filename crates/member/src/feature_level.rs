@@ -5,7 +5,6 @@
 
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
-use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::FeatureLevelSet;
 use quorate_proto::quoratepb::command::Operation;
@@ -72,8 +71,7 @@ fn is_in_charge(handle: &MemberHandle, peers: &Transport) -> bool {
 /// Returns the level to propose now, if any. This member has been in charge since `since`.
 fn next_level(handle: &MemberHandle, peers: &Transport, since: Instant) -> Option<FeatureLevel> {
     let cluster = handle.reader().cluster();
-    let blockers = blockers(handle, peers);
-    if cluster.feature_level() < FeatureLevel::NEWEST && !blockers.is_empty() {
+    if cluster.feature_level() < FeatureLevel::NEWEST && is_held_back(handle, peers) {
         return (!is_level_settled(handle.reader())).then_some(FeatureLevel::PREVIOUS);
     }
 
@@ -88,36 +86,11 @@ fn level_of(member: &Member, handle: &MemberHandle, peers: &Transport) -> Option
     if is_own { Some(FeatureLevel::NEWEST) } else { peers.release(member.id).map(|release| release.level) }
 }
 
-/// Returns the members that keep the cluster from the newest level. An absent member does so only if it has served this timeline.
-fn blockers(handle: &MemberHandle, peers: &Transport) -> Vec<Member> {
+/// Returns whether a member keeps the cluster from the newest level. An absent one does so only if it has served this timeline.
+fn is_held_back(handle: &MemberHandle, peers: &Transport) -> bool {
     let cluster = handle.reader().cluster();
-    let mut members = cluster.members();
-    members.retain(|member| match level_of(member, handle, peers) {
+    cluster.members().iter().any(|member| match level_of(member, handle, peers) {
         Some(level) => level < FeatureLevel::NEWEST,
         None => cluster.timeline().id != 0 && !member.client_urls.is_empty(),
-    });
-    members
-}
-
-/// Returns when the cluster has the newest level. Waits for a leader that is about to raise it; the error names the members that
-/// keep it low.
-pub async fn require_newest_level(handle: &MemberHandle, peers: &Transport) -> Result<(), Status> {
-    let deadline = Instant::now() + handle.call_timeout();
-    while handle.reader().cluster().feature_level() < FeatureLevel::NEWEST {
-        let reasons: String = blockers(handle, peers).iter().map(|member| describe(member, peers)).collect();
-        if !reasons.is_empty() || Instant::now() >= deadline {
-            let text = format!("quorate: {}{reasons}", FeatureLevel::NEWEST.requirement());
-            return Err(Status::new(Code::FailedPrecondition, text));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
-fn describe(member: &Member, peers: &Transport) -> String {
-    let name = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
-    match peers.release(member.id) {
-        Some(release) => format!("; {name} runs {}", release.version),
-        None => format!("; {name} is not connected, so its release is unknown"),
-    }
+    })
 }

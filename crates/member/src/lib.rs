@@ -36,7 +36,7 @@ mod waiting;
 pub use call_error::CallError;
 pub use command_times::Stages;
 pub use config::{BOOTSTRAP_TERM, MemberConfig, Storage};
-pub use feature_level::{is_level_settled, require_newest_level, until_level_settled};
+pub use feature_level::{is_level_settled, until_level_settled};
 pub use handle::{Identity, Limits, MemberHandle};
 pub use lag::Lag;
 pub use permit::{PendingBytes, WritePermit};

@@ -134,23 +134,3 @@ func TestAWaitNearTheQuotaIsNamed(t *testing.T) {
 		return nil
 	})
 }
-
-func TestAMemberOfTheLastReleaseIsNamedAsUnableToAnswer(t *testing.T) {
-	t.Parallel()
-	old, binaries := LastRelease(t), 0
-	c := StartClusterOf(t, Programs(t).Server, 2, func(s *Server) {
-		if binaries++; binaries == 1 {
-			s.Install(old)
-		}
-	})
-	lease, err := connect(t, c.Members[0], "", "127.0.0.2").Grant(t.Context(), 600)
-	Must(t, err)
-
-	d, note := &desk{t: t, server: c.Members[0]}, "member m0 runs a release before 0.8"
-	d.run("du")
-	d.ends(1, "du --keys", "need Quorate 0.8")
-	d.run("slow", note)
-	d.run("clients", `m0 +127.0.0.2:.* \? `)
-	d.ends(1, "clients 123", note)
-	d.await(fmt.Sprintf("lease timetolive %x --explain", lease.ID), "is alive", "last renewal is unknown", note)
-}

@@ -27,7 +27,7 @@ func TestTwoOfThreeMembersServeAtTheNewestLevel(t *testing.T) {
 	a := newAutomatic(t, 3)
 	first, late := a.Members[0], a.Members[2]
 	a.startAs("new", a.Members[:2]...)
-	wantLevel(t, "6", a.Members[:2]...)
+	wantLevel(t, "7", a.Members[:2]...)
 	a.put(first, "key")
 	if said, code := control(t, first, "history", "key"); code != 0 || !strings.Contains(said, "127.") {
 		t.Errorf("the first write has no author: %s", said)
@@ -43,7 +43,7 @@ func TestTwoOfThreeMembersServeAtTheNewestLevel(t *testing.T) {
 	}
 }
 
-// The last release would wait five seconds for the third member before it sets a level. Either release may win the election.
+// Either release may win the election.
 func TestANewClusterWithTheLastReleaseServesAtItsLevel(t *testing.T) {
 	for name, follower := range map[string]int{"it leads": 0, "it follows": 1} {
 		t.Run(name, func(t *testing.T) {
@@ -52,7 +52,7 @@ func TestANewClusterWithTheLastReleaseServesAtItsLevel(t *testing.T) {
 			a.Members[follower].AddFlags("--election-timeout=20000")
 			last.Install(LastRelease(t))
 			a.startAs("new", ours, last)
-			wantLevel(t, "5", ours)
+			wantLevel(t, "6", ours)
 
 			late.Install(LastRelease(t))
 			a.startAs("new", late)
@@ -73,7 +73,7 @@ func TestAnOlderPeerIsToldHowToUpgrade(t *testing.T) {
 	request, err := http.NewRequestWithContext(within(t), http.MethodPost, s.PeerURL+"/quorate/stream", nil)
 	Must(t, err)
 	for name, value := range map[string]string{
-		"Connection": "Upgrade", "Upgrade": "quorate-peer/1", "x-quorate-version": "0.6.0", "x-quorate-level": "5", "x-member-id": "1",
+		"Connection": "Upgrade", "Upgrade": "quorate-peer/1", "x-quorate-version": "0.7.0", "x-quorate-level": "5", "x-member-id": "1",
 		"x-cluster-id": strconv.FormatUint(status.Header.ClusterId, 16), "x-to": strconv.FormatUint(status.Header.MemberId, 16),
 	} {
 		request.Header.Set(name, value)
@@ -81,7 +81,7 @@ func TestAnOlderPeerIsToldHowToUpgrade(t *testing.T) {
 	reply, err := http.DefaultClient.Do(request)
 	Must(t, err)
 	defer reply.Body.Close()
-	if text, _ := io.ReadAll(reply.Body); !strings.Contains(string(text), "upgrade all members to 0.7.0 first") {
+	if text, _ := io.ReadAll(reply.Body); !strings.Contains(string(text), "upgrade all members to 0.8.0 first") {
 		t.Errorf("%s: %s", reply.Status, text)
 	}
 }

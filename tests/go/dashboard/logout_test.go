@@ -127,21 +127,3 @@ func TestALogoutEndsOneSessionAtEveryMember(t *testing.T) {
 		t.Errorf("%d: %s", status, text)
 	}
 }
-
-// A member of the last release would not know the command.
-func TestALogoutWaitsForTheEndOfAnUpgrade(t *testing.T) {
-	c := StartCluster(t, LastRelease(t), 3, "--bcrypt-cost=4")
-	s := c.Followers()[0]
-	enableAuth(t, s)
-	c.Change(s, syscall.SIGTERM, Programs(t).Server)
-	c.AwaitReady()
-
-	token := tokenOf(t, s, "root")
-	logOut(t, s, token, "until all members are upgraded")
-	awaitHeader(t, s, token, "healthy", "is connected, but gives no report")
-	for _, member := range c.Members {
-		if !accepts(t, member, token) {
-			t.Errorf("%s refuses the token", member.Name)
-		}
-	}
-}

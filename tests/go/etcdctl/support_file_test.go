@@ -150,11 +150,8 @@ func TestTheSupportFileHasNoSecretsAndNeedsNoQuorum(t *testing.T) {
 
 func TestTheSupportFileOfOtherServersSaysWhatItLacks(t *testing.T) {
 	t.Parallel()
-	for _, binary := range []string{Programs(t).Peer, LastRelease(t)} {
-		s := Single(t, binary)
-		_, file := supportFileOf(t, s)
-		if file.Health.Summary != "healthy" || len(file.Members) != 1 || file.Members[0]["metrics"] == nil || !strings.Contains(fmt.Sprint(file.Missing), "the settings of") {
-			t.Errorf("%s: %+v, %v", binary, file.Health, file.Missing)
-		}
+	_, file := supportFileOf(t, Single(t, Programs(t).Peer))
+	if file.Health.Summary != "healthy" || len(file.Members) != 1 || file.Members[0]["metrics"] == nil || !strings.Contains(fmt.Sprint(file.Missing), "the settings of") {
+		t.Errorf("%+v, %v", file.Health, file.Missing)
 	}
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // The feature levels of the last release and of this one.
-const lastLevel, newestLevel = "5", "6"
+const lastLevel, newestLevel = "6", "7"
 
 // TestRollingUpgrade upgrades three members under traffic, with a backup that runs. Half-way, each member leads once.
 // The first member also goes back once. A restore replays the log of both releases.
@@ -38,7 +38,6 @@ func TestRollingUpgrade(t *testing.T) {
 		f.traffic.goesOn("an upgrade", 5*enough)
 		if s == f.Members[1] {
 			f.leadsInTurn()
-			f.refusesNewCommands(first, last)
 		}
 	}
 	f.awaitLevel(newestLevel, f.Members...)
@@ -62,7 +61,7 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 }
 
-// The last release keeps the level of old data for as long as a member is away, and this release serves no client at that level.
+// The last release keeps old data below its own level for as long as a member is away, and this release serves no client at that level.
 func TestRollingUpgradeFromALowLevel(t *testing.T) {
 	t.Parallel()
 	f := &field{t: t}
@@ -75,7 +74,7 @@ func TestRollingUpgradeFromALowLevel(t *testing.T) {
 	if c.Leader() != leader {
 		upgraded, leader = leader, upgraded
 	}
-	f.awaitLevel("0", leader)
+	f.awaitLevel("5", leader)
 
 	upgraded.AddFlags("--election-timeout=20000")
 	c.Change(upgraded, syscall.SIGKILL, Programs(t).Server)
@@ -85,20 +84,6 @@ func TestRollingUpgradeFromALowLevel(t *testing.T) {
 	c.AwaitReady()
 	holdsOld(t, upgraded, "first")
 	c.Equal()
-}
-
-// refusesNewCommands asks an upgraded member while another one is not upgraded.
-func (f *field) refusesNewCommands(upgraded, behind *Server) {
-	if text, _ := f.control(upgraded, "member", "allow", "nobody"); !strings.Contains(text, "Nothing was changed") {
-		f.t.Errorf("a name is allowed in the middle of an upgrade: %s", text)
-	}
-	if text, err := f.control(upgraded, "limit", "set", "prefix:limited/", "--keys=10"); err != nil {
-		f.t.Errorf("a limit in the middle of an upgrade: %v: %s", err, text)
-	}
-	text, _ := f.control(upgraded, "limit", "set", "prefix:limited/", "--keys=5", "--for=1h")
-	if !strings.Contains(text, "all members must run Quorate 0.8 or later; "+behind.Name+" runs 0.7.0") {
-		f.t.Errorf("a limit is suspended in the middle of an upgrade: %s", text)
-	}
 }
 
 // leadsInTurn makes each member the leader under traffic.

@@ -16,8 +16,8 @@ const (
 	etcdRepository  = "registry.example.com/quorate/etcd"
 	chartRepository = "registry.example/quorate"
 	// The tags of the last release.
-	lastEtcdTag  = "v3.7.5-quorate.0.7.0"
-	lastChartTag = "0.7.0"
+	lastEtcdTag  = "v3.7.5-quorate.0.8.0"
+	lastChartTag = "0.8.0"
 )
 
 // An image is a directory of the workstation, in the format that `docker save` packs.

@@ -56,8 +56,8 @@ pub(super) enum Rejection {
     ReleaseTooOld,
     /// The sender's release is older than the previous one.
     #[error(
-        "Quorate 0.8 does not talk to releases before 0.7: upgrade all members to 0.7.0 first, or stop them all and start \
-         them with 0.8"
+        "Quorate 0.9 does not talk to releases before 0.8: upgrade all members to 0.8.0 first, or stop them all and start \
+         them with 0.9"
     )]
     ReleaseSkipped,
     /// Another process is connected as the same member.

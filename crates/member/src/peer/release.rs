@@ -8,15 +8,15 @@ use quorate_store::meta::feature_level::FeatureLevel;
 
 /// Maximum number of characters that are kept of a peer's version.
 const VERSION_CHARS_MAX: usize = 32;
-/// The major and minor version of the previous release. Its feature level does not identify it, because 0.5.0 has the same.
-const PREVIOUS: [u32; 2] = [0, 7];
+/// The major and minor version of the previous release.
+const PREVIOUS: [u32; 2] = [0, 8];
 
 /// A peer's release.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Release {
     /// The highest feature level that it understands.
     pub level: FeatureLevel,
-    /// The version, for example "0.7.0". It is empty if the peer sends none.
+    /// The version, for example "0.8.0". It is empty if the peer sends none.
     pub version: String,
 }
 
@@ -47,13 +47,13 @@ mod tests {
     #[test]
     fn only_the_previous_release_and_later_ones_are_peers() {
         let check = |version: &str, cluster| {
-            Release { level: FeatureLevel(5), version: version.to_owned() }.check(FeatureLevel(cluster))
+            Release { level: FeatureLevel(6), version: version.to_owned() }.check(FeatureLevel(cluster))
         };
-        for version in ["", "0", "0.2.0", "0.6.0", "0.6.9+local"] {
+        for version in ["", "0", "0.2.0", "0.7.0", "0.7.9+local"] {
             assert_eq!(check(version, 0), Err(Rejection::ReleaseSkipped), "{version}");
         }
-        for version in ["0.7.0", "0.7.0+local", "0.10.0", "1.0.0"] {
-            assert_eq!((check(version, 5), check(version, 6)), (Ok(()), Err(Rejection::ReleaseTooOld)), "{version}");
+        for version in ["0.8.0", "0.8.0+local", "0.10.0", "1.0.0"] {
+            assert_eq!((check(version, 6), check(version, 7)), (Ok(()), Err(Rejection::ReleaseTooOld)), "{version}");
         }
     }
 }

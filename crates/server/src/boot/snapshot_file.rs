@@ -11,7 +11,6 @@ use quorate_member::MemberHandle;
 use quorate_net::{thread, ticker};
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
 use quorate_server_config::Config;
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::timeline::came_from_etcd;
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
@@ -138,7 +137,7 @@ impl SnapshotFile {
         let last = async {
             let mut state = self.state.lock().await;
             state.is_stopping = true;
-            if !self.is_wanted() || !self.is_allowed() {
+            if !self.is_wanted() {
                 return Ok(());
             }
             if state.applied_index < last_served {
@@ -168,11 +167,6 @@ impl SnapshotFile {
         self.is_enabled && (self.has_traces_of_etcd || came_from_etcd(&self.handle.reader().cluster().timeline()))
     }
 
-    /// Below this level, the member can go back to a release that would never refresh the file.
-    fn is_allowed(&self) -> bool {
-        self.handle.reader().cluster().feature_level() >= FeatureLevel::V0_8
-    }
-
     async fn release(&self) {
         let held = self.held.clone();
         if let Ok(Err(error)) = spawn_blocking(move || held.release_snapshot()).await {
@@ -196,7 +190,6 @@ impl SnapshotFile {
     /// Writes the file if the data has changed. It fails unless the file is known to have all writes of the cluster afterwards.
     async fn refresh(&self, state: &mut State, confirmation_timeout: Duration) -> anyhow::Result<()> {
         (state.cost, state.has_failed) = (Duration::ZERO, false);
-        ensure!(self.is_allowed(), "the cluster is below feature level 6");
         ensure!(is_sound(&self.handle), "this member's data cannot be trusted, or its directory was changed");
         if self.is_current(state) && self.handle.status().leader != 0 {
             return Ok(());

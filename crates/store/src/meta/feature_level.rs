@@ -21,14 +21,16 @@ impl FeatureLevel {
     /// Release 0.8.0: the names of removed members, the revision that a restored cluster raises at its first start,
     /// limits that suspend a permanent one, and the reserve of a prefix's quota.
     pub const V0_8: Self = Self(6);
+    /// Release 0.9.0: writes that carry their verdict.
+    pub const V0_9: Self = Self(7);
     /// The level of the previous release.
-    pub const PREVIOUS: Self = Self::V0_5;
+    pub const PREVIOUS: Self = Self::V0_8;
     /// The highest level that this release understands.
-    pub const NEWEST: Self = Self::V0_8;
+    pub const NEWEST: Self = Self::V0_9;
 
     /// What a user must do to get this level.
     pub fn requirement(self) -> String {
-        let minor = if self >= Self::V0_8 { 8 } else { self.0.max(1) };
+        let minor = if self >= Self::V0_8 { self.0.saturating_add(2) } else { self.0.max(1) };
         format!("all members must run Quorate 0.{minor} or later")
     }
 }

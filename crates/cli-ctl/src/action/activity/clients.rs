@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::broadcast::Broadcaster;
 use super::connection::Details;
 use super::{
-    OutputFormat, age_text, columns, connect, explain_unknown_method, is_outdated, limit, outdated_text, rows_max,
+    OutputFormat, age_text, columns, connect, explain_unknown_method, limit, rows_max,
     time_text,
 };
 use crate::invocation::Invocation;
@@ -80,11 +80,8 @@ async fn show_connection(id: String, mut invocation: Invocation) -> Result<(), F
     // A member keeps the leases of a connection for longer than the closed connection itself.
     let found = responses.replies.iter().find(|member| !member.clients.is_empty() || !member.leases.is_empty());
     let Some(member) = found else {
-        let outdated = responses.replies.iter().filter(|member| is_outdated(member));
         let mut lines = vec![format!("no member reports the connection {connection:x}")];
-        lines.extend(
-            outdated.map(|member| outdated_text(member, "single connections")).chain(responses.missing.clone()),
-        );
+        lines.extend(responses.missing.clone());
         return Err(Failure::failed(lines.join("\n")));
     };
 
@@ -153,14 +150,10 @@ impl Row<'_> {
         [&self.member.member_name, address, user, library].map(|name| escape(name.as_bytes()))
     }
 
-    fn watcher_lag(&self) -> Option<u64> {
-        (!is_outdated(self.member)).then_some(self.connection.watcher_lag)
-    }
-
     fn open_cells(&self) -> Vec<String> {
         let ([member, address, user, library], rates, it) = (self.names(), self.rates(), self.connection);
         let traffic = [count(rates.calls), size_text(rates.bytes_in), size_text(rates.bytes_out)];
-        let lag = self.watcher_lag().map_or_else(|| "?".to_owned(), count);
+        let lag = count(it.watcher_lag);
         let held = [count(it.watchers), count(it.leases), size_text(it.unread_bytes), lag];
         let age = age_text(self.member.unix_s - it.opened_unix_s);
         [&[format!("{:x}", it.id), member, address, user][..], &traffic, &held, &[age, library]].concat()
@@ -184,7 +177,7 @@ impl Row<'_> {
         let state = if it.closed_unix_s == 0 {
             json!({
                 "per_second": counts_json(self.rates()), "watchers": it.watchers, "leases": it.leases,
-                "unread_bytes": it.unread_bytes, "watcher_lag": self.watcher_lag(),
+                "unread_bytes": it.unread_bytes, "watcher_lag": it.watcher_lag,
             })
         } else {
             json!({ "closed": time_text(it.closed_unix_s), "reason": escape(it.close_reason.as_bytes()) })

@@ -8,7 +8,7 @@ use quorate_proto::quoratepb::{ActivityRequest, ActivityResponse, LeaseActivity,
 use serde_json::{Value, json};
 
 use super::broadcast::{Broadcaster, MemberReplies};
-use super::{connect, is_outdated, outdated_text, time_text};
+use super::{connect, time_text};
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 
@@ -29,9 +29,6 @@ pub(crate) async fn explain(id: i64, mut invocation: Invocation) -> Result<(), F
     let (client, format) = connect(&mut invocation).await?;
     let responses =
         Broadcaster::new(client).broadcast(ActivityRequest { lease: id, ..ActivityRequest::default() }).await?;
-    if responses.replies.iter().all(is_outdated) {
-        return Err(Failure::failed("--explain needs members of Quorate 0.8 or later"));
-    }
 
     let explanation = Explanation::new(id, &responses);
     format.print(|| explanation.text(), || explanation.json())?;
@@ -54,9 +51,7 @@ impl<'a> Explanation<'a> {
 
         let mut doubts = responses.missing.clone();
         for member in &responses.replies {
-            if is_outdated(member) {
-                doubts.push(outdated_text(member, "renewals"));
-            } else if last_unix_ms.is_none_or(|last| last < member.leases_since_unix_ms) {
+            if last_unix_ms.is_none_or(|last| last < member.leases_since_unix_ms) {
                 let (name, since) = (escape(member.member_name.as_bytes()), member.leases_since_unix_ms / 1_000);
                 doubts.push(format!("member {name} knows all its renewals only since {}", time_text(since)));
             }

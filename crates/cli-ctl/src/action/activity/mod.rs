@@ -59,19 +59,6 @@ fn explain_unknown_method(error: CallError) -> Failure {
     error.into()
 }
 
-/// Returns whether a member runs release 0.7, which ignores the requests for watchers, leases and its disk.
-fn is_outdated(member: &ActivityResponse) -> bool {
-    member.started_unix_ms == 0
-}
-
-/// Returns a sentence for a member that cannot report `subject`.
-fn outdated_text(member: &ActivityResponse, subject: &str) -> String {
-    format!(
-        "member {} runs a release before 0.8, which does not report {subject}",
-        escape(member.member_name.as_bytes())
-    )
-}
-
 fn time_text(unix_s: i64) -> String {
     Timestamp::of_unix_s(unix_s).to_seconds()
 }

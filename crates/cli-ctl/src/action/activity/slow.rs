@@ -9,7 +9,7 @@ use quorate_proto::quoratepb::{ActivityRequest, ActivityResponse, NotableCall, S
 use serde_json::{Value, json};
 
 use super::broadcast::Broadcaster;
-use super::{columns, connect, is_outdated, outdated_text, rows_max, time_text};
+use super::{columns, connect, rows_max, time_text};
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 
@@ -91,9 +91,7 @@ impl<'a> SlowDisks<'a> {
 
         for member in self.members {
             let (name, started) = (escape(member.member_name.as_bytes()), member.started_unix_ms / 1_000);
-            if is_outdated(member) {
-                text += &format!("Note: {}.\n", outdated_text(member, "its disk"));
-            } else if member.unix_s - started < RECENT_START_S {
+            if member.unix_s - started < RECENT_START_S {
                 text +=
                     &format!("Note: member {name} knows nothing from before its start at {}.\n", time_text(started));
             }
@@ -112,10 +110,10 @@ impl<'a> SlowDisks<'a> {
         self.periods.iter().map(object).collect()
     }
 
-    /// Maps each member to its start, or to null if it does not report its disk.
+    /// Maps each member to its start.
     fn known_since_json(&self) -> Value {
         let entry = |member: &ActivityResponse| {
-            let since = (!is_outdated(member)).then(|| time_text(member.started_unix_ms / 1_000));
+            let since = time_text(member.started_unix_ms / 1_000);
             (escape(member.member_name.as_bytes()), since)
         };
         self.members.iter().map(entry).collect()

@@ -79,7 +79,7 @@ async fn accept_upgrade(listener: &TcpListener) -> (TcpStream, String) {
         }
     };
     let answer = format!(
-        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: {PROTOCOL}\r\nConnection: Upgrade\r\n{VERSION_HEADER}: 0.7.0\r\n\r\n"
+        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: {PROTOCOL}\r\nConnection: Upgrade\r\n{VERSION_HEADER}: 0.8.0\r\n\r\n"
     );
     stream.write_all(answer.as_bytes()).await.expect("write");
     (stream, String::from_utf8(head).expect("text"))
@@ -103,7 +103,7 @@ fn a_reverse_connection_is_for_one_member_only() {
             assert_eq!(reverse.read_u8().await.expect("its word that it is ready"), 1);
             let request = format!(
                 "POST {STREAM_PATH} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\
-                 x-cluster-id: {cluster:x}\r\nx-member-id: {from:x}\r\nx-to: {to:x}\r\n{VERSION_HEADER}: 0.7.0\r\n\
+                 x-cluster-id: {cluster:x}\r\nx-member-id: {from:x}\r\nx-to: {to:x}\r\n{VERSION_HEADER}: 0.8.0\r\n\
                  Content-Length: 0\r\n\r\n"
             );
             reverse.write_all(request.as_bytes()).await.expect("write");
