@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 use crate::generate::GENERATED;
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 41] = [
+const EDGES: [(&str, &[&str]); 42] = [
     ("quorate-platform", &[]),
     // The forms of text that users know from etcd's tools.
     ("quorate-go-compat", &["quorate-platform"]),
@@ -39,6 +39,7 @@ const EDGES: [(&str, &[&str]); 41] = [
     (
         "quorate-datadir",
         &[
+            "quorate-kubernetes",
             "quorate-go-compat",
             "quorate-proto",
             "quorate-store",
@@ -62,6 +63,8 @@ const EDGES: [(&str, &[&str]); 41] = [
     ),
     // The server and `ctl` must give the same verdict on a cluster's health.
     ("quorate-health", &["quorate-go-compat", "quorate-proto", "quorate-store"]),
+    // Neither `store` nor `consensus` may name it: what the apply loop decides is a stored format.
+    ("quorate-kubernetes", &["quorate-go-compat", "quorate-proto"]),
     // Members and proxies both run as services.
     ("quorate-daemon", &["quorate-go-compat"]),
     // The proxies hold no data. Of the store they use only the arithmetic of key ranges.
@@ -112,6 +115,7 @@ const EDGES: [(&str, &[&str]); 41] = [
     (
         "quorate-api-core",
         &[
+            "quorate-kubernetes",
             "quorate-go-compat",
             "quorate-net",
             "quorate-member",
@@ -172,6 +176,7 @@ const EDGES: [(&str, &[&str]); 41] = [
     (
         "quorate-recovery-command",
         &[
+            "quorate-kubernetes",
             "quorate-recovery-rules",
             "quorate-consensus",
             "quorate-go-compat",
@@ -231,6 +236,7 @@ const EDGES: [(&str, &[&str]); 41] = [
     (
         "quorate-cli-ctl",
         &[
+            "quorate-kubernetes",
             "quorate-health",
             "quorate-etcd-releases",
             "quorate-server-config",
@@ -317,8 +323,13 @@ const EDGES: [(&str, &[&str]); 41] = [
 const TESTING: &str = "quorate-testing";
 
 /// The crates whose code is a function of its inputs: time, randomness, disks and sockets come in as arguments.
-const PURE: [&str; 4] =
-    ["crates/store/src/", "crates/consensus/src/", "crates/backup/src/", "crates/recovery-rules/src/"];
+const PURE: [&str; 5] = [
+    "crates/kubernetes/src/",
+    "crates/store/src/",
+    "crates/consensus/src/",
+    "crates/backup/src/",
+    "crates/recovery-rules/src/",
+];
 
 /// A file longer than this needs a line in `tidy/long_files.txt`.
 const LINES_MAX: usize = 1200;

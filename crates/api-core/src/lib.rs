@@ -15,6 +15,7 @@
 //! | which rate limits and blocks apply to a call | `admission` |
 //! | how long a rate limit delays a call | `rate_limit` |
 //! | the cost of a write, and how many writes may be in flight | `write` |
+//! | how far a write may exceed a quota | `verdict` |
 //! | the storage quota | `quota` |
 //! | whether this member can serve writes at all | `write_blocker` |
 
@@ -38,6 +39,7 @@ mod slow_log;
 mod v2;
 pub mod v2_accounts;
 mod v2_recorder;
+mod verdict;
 mod write;
 mod write_blocker;
 
@@ -54,6 +56,7 @@ pub use repair_wait::RepairWait;
 pub use slow_log::log_if_slow_range;
 pub use v2::V2Request;
 pub use v2_recorder::V2Recorder;
+pub use verdict::may_take_lock;
 pub use write_blocker::WriteBlocker;
 
 use crate::activity::Activity;

@@ -3,7 +3,7 @@
 //! If an early compaction is about to make room, the write waits for that instead.
 //!
 //! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
-//! quota. [`quorate_store::reader::space`] recognizes them.
+//! quota. `verdict.rs` recognizes them.
 
 use futures::future::{Either, select};
 use quorate_consensus::api::Refusal;
@@ -13,8 +13,8 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
 use quorate_store::error::Error;
-use quorate_store::meta::purpose::Ceiling;
 use quorate_store::meta::quota::{Admission, QUOTA_ALARM, Quota};
+use quorate_store::meta::rank::Ceiling;
 use std::cell::LazyCell;
 use std::pin::pin;
 use std::sync::Arc;

@@ -20,7 +20,6 @@ use quorate_store::apply::outcome::{Reply, ReplyBody};
 use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::meta::command::Footprint;
-use quorate_store::meta::purpose::Ceiling;
 use quorate_store::meta::quota::stored_bytes;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
 use quorate_store::reader::NeededValues;
@@ -207,6 +206,7 @@ impl Authorized {
         let author = if writes_keys { self.request.author() } else { Bytes::new() };
         let command = Command {
             id: 0,
+            verdict: self.verdict(&operation),
             operation: Some(operation),
             caller: self.principal.caller(member.reader()),
             allowance,
@@ -223,11 +223,7 @@ impl Authorized {
         })
     }
 
-    fn ceiling(&self, operation: &Operation) -> Ceiling {
-        self.reader().space().ceiling(operation, &|key| self.may_read(key))
-    }
-
-    fn may_read(&self, key: &[u8]) -> bool {
+    pub(super) fn may_read(&self, key: &[u8]) -> bool {
         let range = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
         self.check(AuthAction::Range(&range)).is_ok()
     }

@@ -8,8 +8,8 @@ use crate::checks::is_read_only_txn;
 use crate::header::header_only;
 use crate::range::{range_reply, range_stream_reply, write_reply};
 use bytes::Bytes;
-use quorate_api_core::RepairWait;
 use quorate_api_core::{Authorized, Reply, log_if_slow_range};
+use quorate_api_core::{RepairWait, may_take_lock};
 use quorate_member::CallError;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::scheduler::{self, LARGE_BYTES};
@@ -295,7 +295,7 @@ pub(super) async fn write_txn(call: &Authorized, txn: Operation) -> Result<TxnRe
 async fn is_paused(call: &Authorized, txn: &TxnRequest) -> Result<bool, Status> {
     let leases = call.reader().leases();
     let joins_paused_queue = |put: &PutRequest| leases.is_frozen(QUEUE_LEASE) && is_queue_key(&put.key, put.lease);
-    if any_lease(txn, &mut |put| leases.is_put_paused(put) || joins_paused_queue(put)) {
+    if any_lease(txn, &mut |put| may_take_lock(put) && leases.are_locks_paused() || joins_paused_queue(put)) {
         return Ok(true);
     }
 

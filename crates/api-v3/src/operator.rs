@@ -15,7 +15,7 @@ use quorate_proto::quoratepb::{
     LimitResponse,
 };
 use quorate_store::apply::outcome::ReplyBody;
-use quorate_store::meta::limits::{is_same_limit};
+use quorate_store::meta::limits::is_same_limit;
 use std::net::IpAddr;
 
 /// The longest name of a limit's target, and the most limits that one request sets or removes.

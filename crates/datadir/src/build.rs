@@ -14,6 +14,7 @@ use crate::lock::lock_directory;
 use anyhow::{Context, bail};
 use quorate_consensus::api::{HardState, Persist, SnapshotPoint};
 use quorate_consensus::wal::{Identity, Wal};
+use quorate_kubernetes::keys::is_event;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_store::lock_pause::{self, LockTtls};
@@ -183,7 +184,7 @@ fn make<'a>(
     if plan.replay_step.is_some() || outage_s.is_some() {
         let mut store = Store::open(disk.clone(), STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?;
         plan.replay_step.take().map_or(Ok(()), |replay_step| replay_step(&mut store))?;
-        ttls = outage_s.map_or(ttls, |_| lock_pause::longest_ttls(store.reader().leases()));
+        ttls = outage_s.map_or(ttls, |_| lock_pause::longest_ttls(store.reader().leases(), is_event));
         store.close()?;
     }
     i64::try_from(plan.timeline_start.revision_bump).ok().context("--bump-revision is too large")?;

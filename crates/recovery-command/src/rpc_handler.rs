@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use quorate_datadir::switch::{self, Keep};
 use quorate_go_compat::Timestamp;
 use quorate_go_compat::urls::parse as parse_url;
+use quorate_kubernetes::keys::is_event;
 use quorate_member::peer::RecoveryService;
 use quorate_member::{CallError, Lag, MemberHandle};
 use quorate_net::thread::spawn_low_priority;
@@ -223,7 +224,7 @@ impl RecoveryHandler {
         let handler = self.clone();
         let work = move || {
             // If the recovery goes back in time, only the present data has the locks that it drops.
-            let present = handle.map(|handle| longest_ttls(handle.reader().leases())).unwrap_or_default();
+            let present = handle.map(|handle| longest_ttls(handle.reader().leases(), is_event)).unwrap_or_default();
 
             let report = |change: &dyn Fn(&mut RecoveryJob)| {
                 handler.state.lock().job.iter_mut().for_each(|job| change(&mut job.report))

@@ -6,7 +6,6 @@
 //! - **The next client's lease.** The clients of one lock most likely run the same code, so a client with a long TTL waits for that
 //!   long ([`must_wait`]). This also covers a lock of which the recovered data has no trace.
 
-use crate::kv::kubernetes::is_kubernetes_event;
 use crate::kv::lock_queue::is_queue_key;
 use crate::meta::timeline::{CLOCK_S, is_pause_lease};
 use crate::reader::LeaseReader;
@@ -17,19 +16,22 @@ pub use crate::meta::timeline::{LockTtls, PAUSE_S_MIN};
 
 /// The longest pause, s.
 pub const PAUSE_S_MAX: i64 = 24 * 3_600;
-/// Up to this TTL, any key may be a lock, as Patroni's is. Keys that live longer are taken for data that expires, s.
+/// Up to this TTL, any key may be a lock. Keys that live longer are taken for data that expires, s.
 const OTHER_LOCK_S_MAX: i64 = 600;
 
-/// Returns the longest TTLs of the leases that may be those of locks.
-pub fn longest_ttls(leases: LeaseReader<'_>) -> LockTtls {
+/// Returns the longest TTLs of the leases that may be those of locks. `is_data` tells the keys that are known to be no locks.
+pub fn longest_ttls(leases: LeaseReader<'_>, is_data: fn(&[u8]) -> bool) -> LockTtls {
     let long = leases.list().into_iter().filter(|&(id, ttl_s)| ttl_s > PAUSE_S_MIN && !is_pause_lease(id));
-    longest_of(long.map(|(id, ttl_s)| (id, ttl_s, leases.keys(id))))
+    longest_of(long.map(|(id, ttl_s)| (id, ttl_s, leases.keys(id))), is_data)
 }
 
 /// The same for leases that are given as id, TTL and keys.
-fn longest_of<Key: AsRef<[u8]>>(leases: impl Iterator<Item = (i64, i64, Vec<Key>)>) -> LockTtls {
+fn longest_of<Key: AsRef<[u8]>>(
+    leases: impl Iterator<Item = (i64, i64, Vec<Key>)>,
+    is_data: fn(&[u8]) -> bool,
+) -> LockTtls {
     let mut queue_s = 0;
-    let (mut longest_s, mut without_keys, mut of_events) = (0, BTreeSet::new(), BTreeSet::new());
+    let (mut longest_s, mut without_keys, mut of_data) = (0, BTreeSet::new(), BTreeSet::new());
     for (id, ttl_s, keys) in leases {
         let is_queued = keys.iter().any(|key| is_queue_key(key.as_ref(), id));
         if ttl_s > OTHER_LOCK_S_MAX {
@@ -38,15 +40,15 @@ fn longest_of<Key: AsRef<[u8]>>(leases: impl Iterator<Item = (i64, i64, Vec<Key>
             }
         } else if keys.is_empty() {
             without_keys.insert(ttl_s);
-        } else if !is_queued && keys.iter().all(|key| is_kubernetes_event(key.as_ref())) {
-            of_events.insert(ttl_s);
+        } else if !is_queued && keys.iter().all(|key| is_data(key.as_ref())) {
+            of_data.insert(ttl_s);
         } else {
             longest_s = longest_s.max(ttl_s);
         }
     }
 
-    // A lease without keys may be a session that has taken its lock since. But an event that changes leaves its old lease behind.
-    let any_s = without_keys.difference(&of_events).fold(longest_s, |longest_s, &ttl_s| longest_s.max(ttl_s));
+    // A lease without keys may be a session that has taken its lock since. But data that changes leaves its old lease behind.
+    let any_s = without_keys.difference(&of_data).fold(longest_s, |longest_s, &ttl_s| longest_s.max(ttl_s));
     LockTtls { any_s, queue_s }
 }
 
@@ -71,7 +73,9 @@ mod tests {
     use quorate_proto::quoratepb::{V2Event, V2Node};
 
     fn longest(leases: &[(i64, &[&str])]) -> (i64, i64) {
-        let ttls = longest_of(leases.iter().map(|&(ttl_s, keys)| (0xab, ttl_s, keys.to_vec())));
+        let ttls = longest_of(leases.iter().map(|&(ttl_s, keys)| (0xab, ttl_s, keys.to_vec())), |key| {
+            key.starts_with(b"events/")
+        });
         (ttls.any_s, ttls.queue_s)
     }
 
@@ -85,8 +89,8 @@ mod tests {
     }
 
     #[test]
-    fn the_leases_of_kubernetes_events_never_count() {
-        let event: &[&str] = &["/registry/events/default/pod.17a"];
+    fn the_leases_of_known_data_never_count() {
+        let event: &[&str] = &["events/a"];
         assert_eq!(longest(&[(3_660, event), (3_660, &[]), (315, event), (315, &[])]), (0, 0));
         assert_eq!(longest(&[(315, event), (120, &[])]), (120, 0));
     }

@@ -8,7 +8,6 @@ mod comparison;
 mod difference;
 mod events;
 mod hazards;
-mod kubernetes;
 mod mistakes;
 mod order;
 mod quota;
@@ -26,7 +25,6 @@ use serde_json::{Value, json};
 
 use self::comparison::State;
 use self::difference::{Difference, vanished};
-use self::kubernetes::{is_being_deleted, is_object, is_service};
 use self::mistakes::{LATER_MAX, Undo};
 use self::order::Step;
 use self::refusal::{CONTROLLERS_STOPPED, Refusal};
@@ -46,6 +44,8 @@ use quorate_cli_common::point::{Point, now_s};
 use quorate_cli_common::print::{Format, write_out};
 use quorate_cli_common::restored::Restored;
 use quorate_go_compat::{counted, escape, quote};
+use quorate_kubernetes::keys::is_service;
+use quorate_kubernetes::objects::{is_being_deleted, is_object};
 
 /// How long Kubernetes' controllers get to see one step, and to act on it.
 const CONTROLLER_PAUSE: Duration = Duration::from_secs(2);

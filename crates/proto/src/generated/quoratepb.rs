@@ -155,8 +155,7 @@ pub struct ActivityResponse {
     /// Oldest first.
     #[prost(message, repeated, tag = "13")]
     pub slow_disk: ::prost::alloc::vec::Vec<SlowDiskPeriod>,
-    /// The member knows nothing about its clients or its disk before this time. Release 0.7 sends 0, and ignores the requests for
-    /// `connection`, `lease` and `slow_disk`.
+    /// The member knows nothing about its clients or its disk before this time.
     #[prost(int64, tag = "14")]
     pub started_unix_ms: i64,
     /// The member has recorded every grant and renewal that it has confirmed since this time.
@@ -735,6 +734,9 @@ pub struct Command {
     /// An encoded `Author`, which the records of the command's writes keep. It is set from feature level 3 on.
     #[prost(bytes = "bytes", tag = "17")]
     pub author: ::prost::bytes::Bytes,
+    /// Set for every put and transaction from feature level 7 on. Absent: `store/apply/frozen_verdict.rs` decides in its place.
+    #[prost(message, optional, tag = "18")]
+    pub verdict: ::core::option::Option<Verdict>,
     #[prost(
         oneof = "command::Operation",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 40, 41, 50, 51, 52, 60, 61, 62, 63, 64, 65, 66, 70"
@@ -833,6 +835,16 @@ pub mod command {
         #[prost(message, tag = "70")]
         LimitChange(::prost::alloc::boxed::Box<super::LimitChange>),
     }
+}
+/// What the member that received a write has concluded from its keys and values.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Verdict {
+    /// The lowest rank of its puts below a prefix with a quota.
+    #[prost(enumeration = "Rank", tag = "1")]
+    pub rank: i32,
+    /// None of the keys that it attaches to leases is a lock's, so the pause of locks after a recovery does not apply.
+    #[prost(bool, tag = "2")]
+    pub takes_no_lock: bool,
 }
 /// Who made a write, and when.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2897,4 +2909,52 @@ pub struct RecoveryJob {
     /// Lines that describe the result.
     #[prost(string, repeated, tag = "5")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// How important a put is. `store/meta/rank.rs` says how far each rank may exceed a quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Rank {
+    Growth = 0,
+    /// The put creates a small key.
+    SmallKey = 1,
+    /// It makes a value a little longer.
+    Update = 2,
+    /// It makes a value only a few bytes longer.
+    Renewal = 3,
+    /// Its client needs it to keep a role, or before it can delete other keys.
+    Bookkeeping = 4,
+    /// It is a step of its key's deletion.
+    Deletion = 5,
+    /// Its client needs it to start or to keep running.
+    Vital = 6,
+}
+impl Rank {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Growth => "GROWTH",
+            Self::SmallKey => "SMALL_KEY",
+            Self::Update => "UPDATE",
+            Self::Renewal => "RENEWAL",
+            Self::Bookkeeping => "BOOKKEEPING",
+            Self::Deletion => "DELETION",
+            Self::Vital => "VITAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "GROWTH" => Some(Self::Growth),
+            "SMALL_KEY" => Some(Self::SmallKey),
+            "UPDATE" => Some(Self::Update),
+            "RENEWAL" => Some(Self::Renewal),
+            "BOOKKEEPING" => Some(Self::Bookkeeping),
+            "DELETION" => Some(Self::Deletion),
+            "VITAL" => Some(Self::Vital),
+            _ => None,
+        }
+    }
 }

@@ -1,18 +1,18 @@
 //! Enforces the operator's limits on the number of keys, or of bytes, under a key prefix.
 //!
-//! Only a write that increases the usage is refused, so clients can always delete and shrink. Above a quota on bytes,
-//! maintenance writes may use a reserve, as in a full store (see [`crate::meta::quota`]). No compaction frees that
-//! reserve, so each [`Purpose`] has its own ceiling. The check runs in the apply loop, so
-//! concurrent writes through different members cannot exceed a limit together.
+//! Only a write that increases the usage is refused, so clients can always delete and shrink. Above a quota, a write may use the
+//! room of its [rank](crate::meta::rank). The check runs in the apply loop, so concurrent writes through different members cannot
+//! exceed a limit together.
 
+use crate::apply::frozen_verdict;
 use crate::apply::txn::Step;
 use crate::error::Error;
 use crate::kv::range::KeyRange;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::limits::Tracked;
-use crate::meta::purpose::Purpose;
 use crate::mvcc::state::{State, visible};
 use bytes::Bytes;
+use quorate_proto::quoratepb::{Rank, Verdict};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -25,7 +25,7 @@ const VISITS_MAX: usize = 10_000;
 
 /// Checks the steps of a write against every limit on the keys or bytes under a prefix, and increments the `hits`
 /// counter of each limit that the write would exceed.
-pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> {
+pub(super) fn check(state: &mut State, steps: &[Step<'_>], verdict: Option<Verdict>) -> Result<(), Error> {
     let (mut outcome, mut visits_left, mut dry_visits_left) = (Ok(()), VISITS_MAX, VISITS_MAX);
     for position in 0..state.limits.0.len() {
         if state.feature_level >= FeatureLevel::V0_8 {
@@ -42,7 +42,7 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
         // that the write deletes, and could refuse a write that fits.
         let is_dry_run = tracked.limit.dry_run;
         let visits_left = if is_dry_run { &mut dry_visits_left } else { &mut visits_left };
-        if exceeds(state, tracked, steps, visits_left) {
+        if exceeds(state, tracked, steps, verdict, visits_left) {
             state.limits.0[position].hits += 1;
             outcome = if is_dry_run { outcome } else { Err(Error::OverLimit) };
         }
@@ -50,7 +50,13 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
     outcome
 }
 
-fn exceeds(state: &State, tracked: &Tracked, steps: &[Step<'_>], visits_left: &mut usize) -> bool {
+fn exceeds(
+    state: &State,
+    tracked: &Tracked,
+    steps: &[Step<'_>],
+    verdict: Option<Verdict>,
+    visits_left: &mut usize,
+) -> bool {
     let (mut added, mut freed) = (0, 0);
     let mut counted = BTreeSet::new();
     let puts = steps.iter().filter_map(|step| match step {
@@ -68,13 +74,15 @@ fn exceeds(state: &State, tracked: &Tracked, steps: &[Step<'_>], visits_left: &m
         }
     }
 
-    // Only a write that exceeds the quota pays for a look into its values.
     if added <= freed.saturating_add(tracked.limit.amount.saturating_sub(tracked.used)) {
         return false;
     }
-    let purposes = puts.map(|(put, before)| Purpose::of(put, before));
-    let purpose = purposes.min().filter(|_| state.feature_level >= FeatureLevel::V0_8).unwrap_or(Purpose::Growth);
-    let capacity = tracked.ceiling(purpose).saturating_sub(tracked.used);
+    let rank = match verdict {
+        Some(verdict) => verdict.rank(),
+        None if state.feature_level < FeatureLevel::V0_8 => Rank::Growth,
+        None => puts.map(|(put, before)| frozen_verdict::rank(put, before)).min().unwrap_or(Rank::Growth),
+    };
+    let capacity = tracked.ceiling(rank).saturating_sub(tracked.used);
     let fits = |freed: u64| added <= freed.saturating_add(capacity);
     for step in steps {
         let Step::DeleteRange(delete) = step else { continue };

@@ -7,6 +7,7 @@
 
 pub(crate) mod change;
 pub mod cost;
+mod frozen_verdict;
 mod limits;
 pub mod operation_counts;
 pub mod outcome;
@@ -25,7 +26,7 @@ use crate::meta::command::Footprint;
 use crate::meta::downgrade;
 use crate::meta::ended_leases::EndedLease;
 use crate::meta::feature_level::FeatureLevel;
-use crate::meta::integrity::{DigestTag, Verdict};
+use crate::meta::integrity::{self, DigestTag};
 use crate::meta::lease::Renewal;
 use crate::meta::timeline::unused_revision;
 use crate::mvcc::state::{Alarm, Core, Source, State};
@@ -38,7 +39,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::v2_change::Method;
 use quorate_proto::quoratepb::{
     Author, Command, DigestReport, FeatureLevelSet, LeaseExpire, LimitChange, LimitResponse, MemberPublish, V2Change,
-    V2Expire, V2Shift,
+    V2Expire, V2Shift, Verdict,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -99,7 +100,7 @@ impl<'a> Applier<'a> {
             Err(error)
         } else {
             let is_cluster = command.caller.as_ref().is_some_and(|caller| caller.cluster);
-            match self.operate(operation, answer, if is_cluster { Issuer::Cluster } else { Issuer::Client }) {
+            match self.operate(command, answer, if is_cluster { Issuer::Cluster } else { Issuer::Client }) {
                 Ok(body) => Ok(Reply { revision: self.state.revision, body }),
                 // The command must read a stored record whose checksum is wrong on this member. Other members can
                 // probably read their copy and apply the command. Refusing it only here would make the states diverge,
@@ -131,15 +132,15 @@ impl<'a> Applier<'a> {
         (self.state.is_alarmed_full() && takes_space(operation)).then_some(Error::NoSpace)
     }
 
-    fn operate(&mut self, operation: Option<&Operation>, answer: bool, issuer: Issuer) -> Result<ReplyBody, Failure> {
-        match operation {
-            Some(Operation::Put(request)) => self.put(request, answer),
+    fn operate(&mut self, command: &Command, answer: bool, issuer: Issuer) -> Result<ReplyBody, Failure> {
+        match &command.operation {
+            Some(Operation::Put(request)) => self.put(request, command.verdict, answer),
             Some(Operation::DeleteRange(request)) => {
                 let core = self.core;
                 let answered = self.change(self.author, |change| txn::delete_range(core, change, request, answer))?;
                 Ok(ReplyBody::DeleteRange(Box::new(answered)))
             }
-            Some(Operation::Txn(request)) => self.txn(request, answer),
+            Some(Operation::Txn(request)) => self.txn(request, command.verdict, answer),
             Some(Operation::Compact(request)) => self.compact(request.revision),
             Some(Operation::LeaseGrant(request)) => {
                 let renewals = self.state.leases.grant(request.id, request.ttl)?;
@@ -248,24 +249,24 @@ impl<'a> Applier<'a> {
         result
     }
 
-    fn put(&mut self, request: &PutRequest, answer: bool) -> Result<ReplyBody, Failure> {
+    fn put(&mut self, request: &PutRequest, verdict: Option<Verdict>, answer: bool) -> Result<ReplyBody, Failure> {
         txn::check_lease(self.state, request)?;
         txn::check_previous(self.state, request)?;
-        limits::check(self.state, &[Step::Put(request)])?;
+        limits::check(self.state, &[Step::Put(request)], verdict)?;
         let core = self.core;
         let answered = self.change(self.author, |change| txn::put(core, change, request, answer))?;
         Ok(ReplyBody::Put(Box::new(answered)))
     }
 
-    fn txn(&mut self, request: &TxnRequest, answer: bool) -> Result<ReplyBody, Failure> {
+    fn txn(&mut self, request: &TxnRequest, verdict: Option<Verdict>, answer: bool) -> Result<ReplyBody, Failure> {
         self.core.counters.txns.fetch_add(1, Relaxed);
 
         // Everything that can refuse the transaction runs before the first change, because there is no rollback.
         let steps = txn::choose(Source::Applying(self.state), self.state.revision, request)?;
-        txn::check(self.state, &steps)?;
+        txn::check(self.state, &steps, verdict)?;
         let core = self.core;
         txn::read_ahead(core, self.state, &steps, answer)?;
-        limits::check(self.state, &steps)?;
+        limits::check(self.state, &steps, verdict)?;
 
         let answered = self.change(self.author, |change| txn::execute(core, change, &steps, answer))?;
         Ok(ReplyBody::Txn(Box::new(TxnReply { revision: self.state.revision, ..answered })))
@@ -327,11 +328,11 @@ impl<'a> Applier<'a> {
     fn record_digest(&mut self, report: &DigestReport) -> ReplyBody {
         let State { digest_round, members, .. } = &mut *self.state;
         let named = match digest_round.take(report, members) {
-            Verdict::None => return ReplyBody::Done,
-            Verdict::Differing(members) => members,
+            integrity::Verdict::None => return ReplyBody::Done,
+            integrity::Verdict::Differing(members) => members,
             // No digest was reported by a majority, so raise the alarm for the whole cluster. As in etcd, member id 0
             // stands for the cluster.
-            Verdict::Undecidable => vec![0],
+            integrity::Verdict::Undecidable => vec![0],
         };
 
         for member in named {

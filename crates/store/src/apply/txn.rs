@@ -9,17 +9,20 @@ mod choosing;
 pub(crate) use choosing::{BranchChooser, Step, fails_comparison};
 
 use crate::apply::change::Change;
+use crate::apply::frozen_verdict;
 use crate::apply::reply::{
     DeleteReply, OperationReply, PutReply, TAG_PREVIOUS_OF_DELETION, TAG_PREVIOUS_OF_PUT, TxnReply,
 };
 use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
 use crate::kv::union::KeyUnion;
+use crate::meta::feature_level::FeatureLevel;
 use crate::mvcc::scan::{RangeItems, range_in};
 use crate::mvcc::state::{Core, Source, State, decode_key_value, visible};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::range_request::SortTarget;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use quorate_proto::quoratepb::Verdict;
 use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -68,7 +71,7 @@ pub(crate) fn choose_ranges<'a>(core: &Core, revision: i64, request: &'a TxnRequ
 }
 
 /// Checks that every step can be executed, and returns the error of the first step that cannot.
-pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
+pub(crate) fn check(state: &State, steps: &[Step<'_>], verdict: Option<Verdict>) -> Result<(), Error> {
     let mut deleted = KeyUnion::default();
     let needs_deleted = steps.iter().any(|step| matches!(step, Step::Put(put) if keeps_previous(put)));
     for step in steps {
@@ -77,7 +80,7 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
             Step::Put(put) => {
                 check_lease(state, put)?;
                 // Locks and elections take their keys in transactions. A plain put, as of a service instance, need not wait.
-                if state.is_put_paused(put) {
+                if put.lease != 0 && state.are_locks_paused() && !takes_no_lock(state, put, verdict) {
                     return Err(Error::LocksPaused);
                 }
                 check_previous(state, put)?;
@@ -95,6 +98,13 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+fn takes_no_lock(state: &State, put: &PutRequest, verdict: Option<Verdict>) -> bool {
+    match verdict {
+        Some(verdict) => verdict.takes_no_lock,
+        None => state.feature_level >= FeatureLevel::V0_8 && frozen_verdict::takes_no_lock(put),
+    }
 }
 
 fn check_range(state: &State, range: &RangeRequest) -> Result<(), Error> {

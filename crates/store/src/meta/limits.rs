@@ -5,10 +5,10 @@
 
 use crate::error::Error;
 use crate::meta::feature_level::FeatureLevel;
-use crate::meta::purpose::Purpose;
 use crate::meta::quota::Quota;
+use crate::meta::rank::{prefix_bytes, prefix_keys};
 use quorate_proto::quoratepb::limit::Kind;
-use quorate_proto::quoratepb::{Limit, LimitChange, LimitStatus};
+use quorate_proto::quoratepb::{Limit, LimitChange, LimitStatus, Rank};
 
 /// The most limits in a cluster. While there are any, each call is compared with all of them.
 pub const LIMITS_MAX: usize = 256;
@@ -80,11 +80,10 @@ impl Tracked {
         self.base = self.used.min(self.base.max(self.limit.amount));
     }
 
-    /// Returns how many keys or bytes the prefix may hold after a write with this purpose.
-    pub(crate) fn ceiling(&self, purpose: Purpose) -> u64 {
+    /// Returns how many keys or bytes the prefix may hold after a write of this rank.
+    pub(crate) fn ceiling(&self, rank: Rank) -> u64 {
         let base = self.base.max(self.limit.amount);
-        let room =
-            if self.limit.kind() == Kind::Bytes { purpose.prefix_bytes(base) } else { purpose.prefix_keys(base) };
+        let room = if self.limit.kind() == Kind::Bytes { prefix_bytes(rank, base) } else { prefix_keys(rank, base) };
         if room == 0 { self.limit.amount } else { base.saturating_add(room) }
     }
 

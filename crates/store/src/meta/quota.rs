@@ -6,10 +6,9 @@
 //! the store is near the limit.
 //!
 //! The store and a prefix share one rule at their quotas: *maintenance writes* may use a reserve on top of it. These are the small
-//! writes that keep applications alive, such as a heartbeat, the key of a leader election, or the mark on an object that
-//! Kubernetes is about to delete.
+//! writes that keep applications alive, such as a heartbeat or the key of a leader election. [`crate::meta::rank`] divides
+//! the reserve.
 
-use crate::kv::kubernetes::is_kubernetes_object;
 use crate::meta::command::Footprint;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
@@ -34,9 +33,8 @@ const SHARES: u64 = 8;
 
 /// The alarm type that a member raises when its store has reached the quota. Clients see it as NOSPACE.
 ///
-/// While this alarm is active, members refuse writes that grow the store, but admit maintenance writes (see
-/// [`crate::reader::space`]). A real NOSPACE alarm refuses every put, as in etcd. Releases up to 0.1.0 know only
-/// NOSPACE, and refuse nothing for this alarm.
+/// While this alarm is active, members refuse writes that grow the store, but admit maintenance writes. A real NOSPACE alarm
+/// refuses every put, as in etcd.
 pub const QUOTA_ALARM: i32 = 0x101;
 
 /// The reserve for maintenance writes comes on top of the quota, and is `1 / RESERVE_PART` of it. A small quota instead gets
@@ -44,26 +42,6 @@ pub const QUOTA_ALARM: i32 = 0x101;
 const RESERVE_PART: u64 = 16;
 const SMALL_RESERVE_PART: u64 = 4;
 const SMALL_RESERVE_BYTES_MAX: u64 = 4 << 20;
-
-/// A maintenance write makes an existing value at most this many bytes longer.
-const GROWTH_BYTES_MAX: u64 = 256;
-/// The same for an object of Kubernetes, which writes a longer status before it deletes a pod or a namespace.
-const KUBERNETES_GROWTH_BYTES_MAX: u64 = 2_048;
-/// The most that a maintenance write counts for if it creates a key with a lease. Such a key is deleted when its lease ends.
-const LEASED_BYTES_MAX: u64 = 1_024;
-/// The most that a maintenance write counts for if it creates a key without a lease.
-pub(crate) const MARKER_BYTES_MAX: u64 = 320;
-
-/// Returns whether a put is a maintenance write. `old_bytes` is the size of the key with its value, or `None` for a new key.
-pub(crate) fn is_maintenance_put(request: &PutRequest, old_bytes: Option<u64>) -> bool {
-    let bytes_max = match old_bytes {
-        Some(old) if is_kubernetes_object(&request.value) => CHANGE_BYTES + old + KUBERNETES_GROWTH_BYTES_MAX,
-        Some(old) => CHANGE_BYTES + old + GROWTH_BYTES_MAX,
-        None if request.lease != 0 => LEASED_BYTES_MAX,
-        None => MARKER_BYTES_MAX,
-    };
-    put_bytes(request) <= bytes_max
-}
 
 /// Returns the bytes that a put counts for. [`crate::apply::cost`] accounts for the old value that `ignore_value` keeps.
 pub fn put_bytes(request: &PutRequest) -> u64 {

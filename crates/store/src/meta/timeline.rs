@@ -19,7 +19,7 @@ use quorate_proto::quoratepb::{
     Replaced, Succession, Timeline,
 };
 
-/// While this lease is left from a recovery, no transaction puts a key on a lease, except Kubernetes' keys. Its digits spell "pause".
+/// While this lease is left from a recovery, no transaction puts a key on a lease, unless it takes no lock. Its digits spell "pause".
 pub const PAUSE_LEASE: i64 = 0x70_6175_7365;
 /// While this lease is left from a recovery, its remaining time says how long ago the old cluster can last have renewed a lease. Its
 /// digits spell "pause2".

@@ -6,7 +6,6 @@
 
 use crate::auth::{AuthError, AuthView, Changed};
 use crate::error::{DiskError, Error};
-use crate::kv::kubernetes::is_of_kubernetes;
 use crate::kv::range::KeyRange;
 use crate::meta::admissions::Admissions;
 use crate::meta::backup::{BackupTracker, Boundary};
@@ -29,7 +28,6 @@ use crate::storage::revlog::SegmentSet;
 use crate::v2;
 use bytes::Bytes;
 use parking_lot::RwLock;
-use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::command::Operation;
@@ -388,11 +386,6 @@ impl State {
     /// Returns whether the holders of locks that a recovery has lost may not have noticed yet.
     pub(crate) fn are_locks_paused(&self) -> bool {
         self.is_frozen(PAUSE_LEASE)
-    }
-
-    /// Returns whether that pause holds back a put in a transaction. Earlier releases hold back Kubernetes' keys too.
-    pub(crate) fn is_put_paused(&self, put: &PutRequest) -> bool {
-        put.lease != 0 && self.are_locks_paused() && (self.feature_level < FeatureLevel::V0_8 || !is_of_kubernetes(put))
     }
 
     /// Returns all alarms, sorted by member id.

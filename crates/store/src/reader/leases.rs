@@ -4,7 +4,6 @@ use super::history::address_of;
 use crate::mvcc::state::Core;
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::quoratepb::{Author, LeaseActivity, LeaseCall};
 
 /// Reads the leases and their keys. Each call sees the newest applied state.
@@ -64,8 +63,8 @@ impl LeaseReader<'_> {
         self.core.state.read().is_frozen(id)
     }
 
-    /// Returns whether a transaction must wait with this put, because a recovery may have lost locks.
-    pub fn is_put_paused(&self, put: &PutRequest) -> bool {
-        self.core.state.read().is_put_paused(put)
+    /// Returns whether new locks must wait, because a recovery may have lost locks.
+    pub fn are_locks_paused(&self) -> bool {
+        self.core.state.read().are_locks_paused()
     }
 }

@@ -1,16 +1,11 @@
-//! Reads what fills the store, and how far a write may fill it.
-//!
-//! [`crate::meta::quota`] reserves space for maintenance writes. Each member decides for itself whether to propose a write; the
-//! apply loop does not know the store's quota.
+//! Reads what fills the store.
 
 use crate::kv::range::KeyRange;
-use crate::meta::purpose::{Ceiling, Purpose};
-use crate::meta::quota::{self, QUOTA_ALARM, Space};
-use crate::mvcc::state::{Core, TURN_WORK, key_work};
+use crate::meta::limits::Tracked;
+use crate::meta::quota::{QUOTA_ALARM, Space};
+use crate::mvcc::state::{Core, TURN_WORK, key_work, visible};
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp, TxnRequest};
-use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,12 +16,8 @@ const SAMPLES_MAX: usize = 1_024;
 const SAMPLE_WORK: u64 = 256;
 /// That function groups versions by this many leading bits of their age.
 const AGE_BITS: u32 = 5;
-/// The key that Kubernetes must write before each compaction.
-const COMPACTOR_KEY: &[u8] = b"compact_rev_key";
-/// The most versions of that key that are admitted beyond the reserve. The API server leaves two after each compaction.
-const COMPACTOR_VERSIONS_MAX: usize = 1_024;
 
-/// Reads the space that the store uses, and that a write may use. Each call sees the newest applied state.
+/// Reads the space that the store uses. Each call sees the newest applied state.
 #[derive(Clone, Copy)]
 pub struct SpaceReader<'a> {
     pub(super) core: &'a Core,
@@ -91,42 +82,21 @@ impl SpaceReader<'_> {
         Some((newest - age + 1).min(newest)).filter(|&revision| revision > compacted)
     }
 
-    /// Returns how far an operation may fill the store. A key for which `may_read` returns false is treated as new, so that
-    /// the result reveals nothing about that key.
-    pub fn ceiling(&self, operation: &Operation, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
-        match operation {
-            Operation::Put(put) => self.ceiling_of_put(put, may_read),
-            Operation::Txn(txn) => self.ceiling_of_txn(txn, may_read),
-            Operation::LeaseGrant(_) => Ceiling::Reserve,
-            _ => Ceiling::Quota,
-        }
+    /// Returns the size of a key with its value, or `None` if the key does not exist.
+    pub fn bytes_of(&self, key: &[u8]) -> Option<u64> {
+        let state = self.core.state.read();
+        visible(state.index.get(key), state.revision).map(|version| version.stored_bytes(key))
     }
 
-    fn purpose(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Purpose {
-        let newest = self.core.state.read().index.get(&request.key).last();
-        let newest = newest.filter(|newest| newest.version > 0 && may_read(&request.key));
-        Purpose::of(request, newest.map(|newest| u64::from(newest.location.length)))
+    /// Returns how many versions of a key the store holds.
+    pub fn versions_of(&self, key: &[u8]) -> usize {
+        self.core.state.read().index.get(key).len()
     }
 
-    fn ceiling_of_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
-        let precedes_compaction = request.key == COMPACTOR_KEY
-            && !request.ignore_value
-            && quota::put_bytes(request) <= quota::MARKER_BYTES_MAX
-            && may_read(COMPACTOR_KEY)
-            && self.core.state.read().index.get(COMPACTOR_KEY).len() < COMPACTOR_VERSIONS_MAX;
-        if precedes_compaction {
-            return Ceiling::Unlimited;
-        }
-        self.purpose(request, may_read).store_ceiling()
-    }
-
-    fn ceiling_of_txn(&self, request: &TxnRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
-        let ceiling = |operation: &RequestOp| match &operation.request {
-            Some(Request::RequestPut(put)) => self.ceiling_of_put(put, may_read),
-            Some(Request::RequestTxn(nested)) => self.ceiling_of_txn(nested, may_read),
-            _ => Ceiling::Unlimited,
-        };
-        request.success.iter().chain(&request.failure).map(ceiling).fold(Ceiling::Unlimited, Ceiling::min)
+    /// Returns whether a key lies below a prefix that has a quota. Takes no lock while there are no limits.
+    pub fn has_quota(&self, key: &[u8]) -> bool {
+        let covers = |tracked: &Tracked| tracked.bounds_storage() && key.starts_with(&tracked.limit.name);
+        self.core.limits_generation.load(Relaxed) != 0 && self.core.state.read().limits.0.iter().any(covers)
     }
 
     /// Returns whether any member has raised the quota alarm. Members then admit only maintenance writes. Takes no lock.
@@ -152,64 +122,6 @@ pub fn client_alarms(alarms: impl IntoIterator<Item = AlarmMember>) -> Vec<Alarm
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::revlog::RevLogConfig;
-    use crate::store::{Bootstrap, Store, StoreConfig};
-    use prost::Message;
-    use quorate_proto::quoratepb::command::Operation;
-    use quorate_proto::quoratepb::{Command, CommandBatch};
-    use quorate_testing::MemoryDisk;
-    use std::sync::Arc;
-
-    fn put(key: &'static str, bytes: usize, lease: i64) -> PutRequest {
-        PutRequest { key: key.into(), value: vec![b'x'; bytes].into(), lease, ..Default::default() }
-    }
-
-    #[test]
-    fn heartbeats_markers_and_leader_keys_are_maintenance_writes() {
-        let config = StoreConfig { revlog: RevLogConfig { segment_bytes: 64 << 10, buffer_bytes: 4 << 10 } };
-        let mut store =
-            Store::open(Arc::new(MemoryDisk::new()), "store", config, Bootstrap::default()).expect("a new one");
-        let commands = [put("lease/node-1", 600, 0), put("large", 5_000, 0)];
-        let commands =
-            commands.map(|put| Command { id: 1, operation: Some(Operation::Put(put)), ..Command::default() });
-        let batch = CommandBatch { commands: commands.into() }.encode_to_vec();
-        store.apply_commands(1, 1, batch.into(), &|_| true).expect("the disk works");
-
-        let reader = store.reader();
-        let is_maintenance =
-            |key, bytes, lease| reader.space().purpose(&put(key, bytes, lease), &|_| true) != Purpose::Growth;
-        assert!(
-            reader.space().purpose(&put("lease/node-1", 600, 0), &|_| false) == Purpose::Growth,
-            "the writer may not learn its size"
-        );
-        assert!(
-            is_maintenance("lease/node-1", 600, 0)
-                && is_maintenance("lease/node-1", 650, 0)
-                && is_maintenance("large", 10, 0)
-        );
-        assert!(!is_maintenance("lease/node-1", 2_000, 0) && !is_maintenance("lease/node-2", 600, 0));
-        assert!(is_maintenance("election/7", 100, 7) && !is_maintenance("election/7", 1_000, 7));
-        assert!(is_maintenance("compact_rev_key", 10, 0) && !is_maintenance("a new key", 100, 0));
-
-        let operation = |put| RequestOp { request: Some(Request::RequestPut(put)) };
-        let txn = |puts: Vec<PutRequest>| TxnRequest {
-            success: puts.into_iter().map(operation).collect(),
-            ..Default::default()
-        };
-        let ceiling = |puts| reader.space().ceiling_of_txn(&txn(puts), &|_| true);
-        assert_eq!(ceiling(vec![put("large", 5_000, 0), put("mark", 1, 0)]), Ceiling::Reserve);
-        assert_eq!(ceiling(vec![put("large", 5_000, 0), put("new", 5_000, 0)]), Ceiling::Quota);
-
-        // The compactor's key does not lift the limit for other writes of its transaction, and cannot fill the disk itself.
-        let marker = || put("compact_rev_key", 10, 0);
-        assert_eq!(ceiling(vec![marker()]), Ceiling::Unlimited);
-        assert_eq!(ceiling(vec![marker(), put("mark", 1, 0)]), Ceiling::Reserve);
-        assert_eq!(ceiling(vec![put("compact_rev_key", 5_000, 0)]), Ceiling::Quota);
-        let command = Command { operation: Some(Operation::Put(marker())), ..Command::default() };
-        let batch = CommandBatch { commands: vec![command; COMPACTOR_VERSIONS_MAX] }.encode_to_vec();
-        store.apply_commands(2, 1, batch.into(), &|_| false).expect("the disk works");
-        assert_eq!(ceiling(vec![marker()]), Ceiling::Reserve);
-    }
 
     #[test]
     fn clients_see_the_quota_alarm_as_nospace() {

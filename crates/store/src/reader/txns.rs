@@ -63,7 +63,7 @@ impl StoreReader {
 
         // If a step would fail, return `None`. The transaction then goes through the Raft log, and the client gets the
         // error from the apply loop.
-        check(&state, &steps).ok()?;
+        check(&state, &steps, None).ok()?;
         Some(ReadOnlyTxn { steps: Some(steps), ..ReadOnlyTxn::new(request, revision) })
     }
 
@@ -127,7 +127,7 @@ impl<'a> ReadOnlyTxn<'a> {
             let Some(steps) = chosen.map_err(|failure| client_error(&reader.core, failure))? else {
                 return Ok(TxnProgress::Pending);
             };
-            check(&state, &steps)?;
+            check(&state, &steps, None)?;
             self.steps = Some(steps);
         }
 

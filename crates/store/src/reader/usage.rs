@@ -53,7 +53,7 @@ pub(super) fn usage(core: &Core, request: &UsageRequest) -> UsageResponse {
 }
 
 /// Returns the start of a key up to the first slash after the prefix. A slash right after the prefix is skipped, so that the
-/// directories below "" and "/registry" are "/registry/" and "/registry/pods/".
+/// directories below "" and "/app" are "/app/" and "/app/jobs/".
 fn directory_of(key: &[u8], prefix_bytes: usize) -> Option<&[u8]> {
     let rest = key.get(prefix_bytes + 1..key.len().min(NAME_BYTES_MAX))?;
     Some(&key[..prefix_bytes + 2 + rest.iter().position(|&byte| byte == b'/')?])

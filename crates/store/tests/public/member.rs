@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Author, Command, CommandBatch, FeatureLevelSet, Limit, LimitChange};
+use quorate_proto::quoratepb::{Author, Command, CommandBatch, FeatureLevelSet, Limit, LimitChange, Verdict};
 use quorate_store::error::Error;
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
@@ -36,10 +36,15 @@ impl Member {
 
     /// Applies a command whose author is named after the revision that it would write.
     pub(crate) fn apply(&mut self, operation: Operation) -> Result<(), Error> {
+        self.apply_with(operation, None)
+    }
+
+    pub(crate) fn apply_with(&mut self, operation: Operation, verdict: Option<Verdict>) -> Result<(), Error> {
         let reader = self.store.reader();
         let author = Author { unix_s: 1, user: format!("user {}", reader.revision() + 1), ..Author::default() };
         let author = if matches!(operation, Operation::LeaseExpire(_)) { Vec::new() } else { author.encode_to_vec() };
-        let command = Command { id: 1, operation: Some(operation), author: author.into(), ..Command::default() };
+        let command =
+            Command { id: 1, operation: Some(operation), author: author.into(), verdict, ..Command::default() };
 
         let batch = CommandBatch { commands: vec![command] }.encode_to_vec().into();
         self.store

@@ -1,4 +1,6 @@
 //! Quotas on prefixes agree with a plain model, also after compactions and restarts.
+//!
+//! The outcomes here are a stored format. Commands without a verdict follow the frozen rule of release 0.8.0.
 
 use crate::member::{Member, put};
 use bytes::Bytes;
@@ -6,7 +8,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::limit::{Kind, Scope};
-use quorate_proto::quoratepb::{FeatureLevelSet, Limit, UsageRequest};
+use quorate_proto::quoratepb::{FeatureLevelSet, Limit, Rank, UsageRequest, Verdict};
 use quorate_store::error::Error;
 use quorate_store::meta::limits::LIMITS_MAX;
 use quorate_testing::SeededRandom;
@@ -90,6 +92,32 @@ fn a_dry_run_counts_and_lifts_no_real_limit() {
     assert_eq!(member.store.reader().access().limits().len(), 1);
     let many = (0..LIMITS_MAX).map(|number| limit(&number.to_string(), Kind::Keys, 1)).collect();
     assert_eq!(member.limit(many), Err(Error::TooManyLimits));
+}
+
+#[test]
+fn a_verdict_alone_decides_how_far_a_write_may_exceed_the_quota() {
+    let ranks =
+        [Rank::Growth, Rank::SmallKey, Rank::Update, Rank::Renewal, Rank::Bookkeeping, Rank::Deletion, Rank::Vital];
+    for (quota, rooms) in [
+        (1_000, [0, 2_048, 3_072, 4_096, 6_144, 8_192, 73_728]),
+        (2_000_000, [0, 250_000, 375_000, 500_000, 750_000, 1_000_000, 1_125_000]),
+    ] {
+        for (rank, room) in ranks.into_iter().zip(rooms) {
+            let mut member = Member::new();
+            member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 7, timeline: 0 })).unwrap();
+            member.limit(vec![limit("a/", Kind::Bytes, quota)]).unwrap();
+
+            // The frozen rule would give this key the highest rank.
+            let key = "a/ranges/x";
+            let outcomes = [room + 1, room].map(|excess| {
+                let mut value = OBJECT.to_vec();
+                value.resize((quota + excess) as usize - key.len(), 0);
+                let verdict = Verdict { rank: rank as i32, takes_no_lock: false };
+                member.apply_with(Operation::Put(PutRequest { value: value.into(), ..put(key, 0) }), Some(verdict))
+            });
+            assert_eq!(outcomes, [Err(Error::OverLimit), Ok(())], "{rank:?} above {quota}");
+        }
+    }
 }
 
 /// Returns a member whose prefix `a/` holds ten times its quota.

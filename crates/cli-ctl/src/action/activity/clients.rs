@@ -9,10 +9,7 @@ use serde_json::{Value, json};
 
 use super::broadcast::Broadcaster;
 use super::connection::Details;
-use super::{
-    OutputFormat, age_text, columns, connect, explain_unknown_method, limit, rows_max,
-    time_text,
-};
+use super::{OutputFormat, age_text, columns, connect, explain_unknown_method, limit, rows_max, time_text};
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 

@@ -12,8 +12,7 @@ pub(super) mod ranking;
 pub(crate) mod slow;
 pub(crate) mod usage;
 
-use quorate_go_compat::{Timestamp, escape};
-use quorate_proto::quoratepb::ActivityResponse;
+use quorate_go_compat::Timestamp;
 use serde_json::Value;
 
 use crate::action::server_error;

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::comparison::{Comparison, Pair, State, VALUES_MAX};
-use super::kubernetes::{Identity, is_being_deleted, is_replaced};
 use super::mistakes::{Mistakes, Undo};
 use super::order::{self, Planned, Step};
 use super::selection::Selection;
 use crate::action::change::Change;
 use crate::client::Client;
 use quorate_cli_common::failure::{CallError, Failure};
+use quorate_kubernetes::objects::{Identity, is_being_deleted, is_replaced};
 
 /// The changes of the selected keys since a point in time.
 #[derive(Default)]

@@ -10,10 +10,6 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::comparison::{Comparison, Pair, State};
 use super::difference::Difference;
-use super::kubernetes::{
-    Identity, Owner, addresses_of, encryption_key_of, is_being_deleted, is_claim, is_encrypted, is_namespace,
-    is_replaced, is_root_certificate, is_service, is_transient, is_volume, namespace_of, resource_of, segment,
-};
 use super::order::Planned;
 use super::refusal::{Reason, Refusal};
 use crate::action::pages::range_of;
@@ -21,6 +17,13 @@ use crate::action::server_error;
 use crate::client::Client;
 use quorate_cli_common::failure::Failure;
 use quorate_go_compat::quote;
+use quorate_kubernetes::keys::{
+    is_claim, is_namespace, is_root_certificate, is_service, is_transient, is_volume, namespace_of, resource_of,
+    segment,
+};
+use quorate_kubernetes::objects::{
+    Identity, Owner, addresses_of, encryption_key_of, is_being_deleted, is_encrypted, is_replaced,
+};
 
 /// Adds the reasons against a plan that lie in the objects of Kubernetes.
 pub(super) async fn find(

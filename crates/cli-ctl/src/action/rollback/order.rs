@@ -5,10 +5,9 @@
 use std::collections::HashMap;
 use std::mem;
 
-use super::kubernetes::{
-    Identity, Metadata, Owner, is_claim, is_encrypted, is_namespace, is_volume, may_have_owner, segment,
-};
 use crate::action::change::Change;
+use quorate_kubernetes::keys::{is_claim, is_namespace, is_volume, segment};
+use quorate_kubernetes::objects::{Identity, Metadata, Owner, is_encrypted, may_have_owner};
 
 /// The owners of an encrypted object are unknown, so its level is above that of any chain of readable objects.
 const ENCRYPTED_LEVEL: u64 = 1 << 32;

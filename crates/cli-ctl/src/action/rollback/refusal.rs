@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use quorate_go_compat::flags::Values;
 
-use super::kubernetes::{is_claim, is_volume};
 use quorate_cli_common::failure::Failure;
+use quorate_kubernetes::keys::{is_claim, is_volume};
 
 pub(super) const CONTROLLERS_STOPPED: &str = "controllers-stopped";
 /// The most cases that are shown for one reason.

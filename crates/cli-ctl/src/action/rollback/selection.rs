@@ -4,9 +4,9 @@ use bytes::Bytes;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{quote, word};
 
-use super::kubernetes;
 use crate::action::pages::{range_of, with_slash};
 use quorate_cli_common::failure::Failure;
+use quorate_kubernetes::keys::namespace_of;
 
 const NAMESPACE_FLAG: &str = "kubernetes-namespace";
 
@@ -83,7 +83,7 @@ impl Selection {
             Kind::Plain { .. } if is_name_a_key => key == self.name,
             Kind::Plain { .. } => self.name.ends_with(b"/") || key.get(self.name.len()) == Some(&b'/'),
             Kind::Pattern => matches_pattern(&self.name, key),
-            Kind::Namespaces(names) => kubernetes::namespace_of(&key[self.name.len()..])
+            Kind::Namespaces(names) => namespace_of(&key[self.name.len()..])
                 .is_some_and(|namespace| names.iter().any(|name| name == namespace)),
         }
     }

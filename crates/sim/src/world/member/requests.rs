@@ -33,7 +33,7 @@ impl World {
         let caller = self.calls[call].caller.clone();
         // The store does not read an author, so any bytes will do. Their lengths differ, and some commands have none.
         let author = id.to_le_bytes()[..call % 4 * 2].to_vec().into();
-        let command = Command { id, operation: Some(operation), caller, allowance: None, author };
+        let command = Command { id, operation: Some(operation), caller, author, ..Command::default() };
         if self.options.plant == Some(Plant::ProposeTwice) && self.random.below(50) == 0 {
             self.planted += 1;
             self.send_to_node(member, Input::Propose(vec![command.clone()]));
