@@ -174,8 +174,8 @@ groups:
           summary: '{{ $labels.instance }}: live data exceeds 80 % of the storage quota'
           description: >-
             Use the dashboard at `/dashboard` on a member to find the keys that are growing. Delete the keys that you do
-            not need, or raise `--quota-backend-bytes` on all members. With `--auto-compaction-retention`, the leader
-            compacts before the history fills the quota. Without it, compact now.
+            not need, or raise `--quota-backend-bytes` on all members. With `--auto-compaction-retention`, the oldest
+            history gives way to writes. Without it, compact now.
 
       # While authentication is on, the client port has only the metric that names no prefix.
       - alert: QuoratePrefixQuotaWarning
@@ -257,7 +257,7 @@ groups:
 
       - alert: QuorateQuotaNearlyUsed
         expr: >-
-          etcd_mvcc_db_total_size_in_use_in_bytes{job=~"quorate.*"} /
+          quorate_quota_occupied_bytes{job=~"quorate.*"} /
           (etcd_server_quota_backend_bytes{job=~"quorate.*"} > 0) > 0.95
           unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1
         for: 1m

@@ -291,15 +291,15 @@ tests:
 
   - interval: 1m
     input_series:
-      - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="quorate",instance="bad"}'
+      - series: 'quorate_quota_occupied_bytes{job="quorate",instance="bad"}'
         values: 97x10
       - series: 'etcd_server_quota_backend_bytes{job="quorate",instance="bad"}'
         values: 100x10
-      - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="quorate",instance="good"}'
+      - series: 'quorate_quota_occupied_bytes{job="quorate",instance="good"}'
         values: 90x10
       - series: 'etcd_server_quota_backend_bytes{job="quorate",instance="good"}'
         values: 100x10
-      - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="quorate",instance="unlimited"}'
+      - series: 'quorate_quota_occupied_bytes{job="quorate",instance="unlimited"}'
         values: 97x10
       - series: 'etcd_server_quota_backend_bytes{job="quorate",instance="unlimited"}'
         values: 0x10
@@ -464,7 +464,7 @@ tests:
         values: 900x20
       - series: 'quorate_quota_warning{job="quorate",instance="r0"}'
         values: 1x20
-      - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="quorate",instance="r0"}'
+      - series: 'quorate_quota_occupied_bytes{job="quorate",instance="r0"}'
         values: 97x20
       - series: 'etcd_server_quota_backend_bytes{job="quorate",instance="r0"}'
         values: 100x20

@@ -1,13 +1,12 @@
 //! Enforces `--quota-backend-bytes`. Each write reserves the bytes that it will store until it is applied, so that concurrent
 //! writes cannot exceed the quota together. A write that does not fit is refused. On a voter, it also raises the quota alarm.
-//! If an early compaction is about to make room, the write waits for that instead.
+//! On a member with a retention, the history first gives way to the write.
 //!
 //! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
 //! quota. `verdict.rs` recognizes them.
 
-use futures::future::{Either, select};
 use quorate_consensus::api::Refusal;
-use quorate_member::{CallError, MemberHandle, PendingBytes};
+use quorate_member::{CallError, EarlyCompaction, MemberHandle, PendingBytes};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
@@ -15,11 +14,10 @@ use quorate_store::auth::cluster_caller;
 use quorate_store::error::Error;
 use quorate_store::meta::quota::{Admission, QUOTA_ALARM, Quota};
 use quorate_store::meta::rank::Ceiling;
-use std::cell::LazyCell;
-use std::pin::pin;
-use std::sync::Arc;
+use quorate_telemetry::metrics::Metrics;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -30,18 +28,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// space at once.
 const SMALL_BYTES: u64 = 4 << 10;
 
-/// A write that has waited this long for an early compaction raises the alarm. That tells a leader with a larger quota.
-const ALARM_AFTER: Duration = Duration::from_secs(1);
-/// It is refused if no compaction has begun after this much more, as happens under a leader without a retention.
-const REFUSAL_AFTER: Duration = Duration::from_secs(3);
+/// For this long, a write waits for another member to clear an alarm whose cause seems to be gone.
+const ALARM_WAIT: Duration = Duration::from_secs(3);
 
 /// Tracks how much of the storage quota is reserved for this member's writes in flight.
 #[derive(Default)]
 pub(super) struct QuotaReservations {
     /// Bytes reserved by writes that are not yet known to be applied or lost.
     pending: Arc<AtomicU64>,
-    /// The queue of writes that wait for capacity. The first write in the queue holds the lock.
-    queue: Mutex<()>,
+    /// The queue of writes that wait for capacity. The first write in the queue holds the lock, and may compact.
+    queue: Mutex<EarlyCompaction>,
 }
 
 impl QuotaReservations {
@@ -53,7 +49,7 @@ impl QuotaReservations {
 
         let (quota, reader) = (member.limits().quota, member.reader());
         let is_far_from_quota =
-            !reader.space().has_quota_alarm() && quota.has_headroom(reader.space().live_bytes() + bytes);
+            !reader.space().has_quota_alarm() && quota.has_headroom(member.occupied_bytes() + bytes);
         if is_far_from_quota && self.may_skip_queue(bytes) {
             self.reserve_within(member, quota, bytes).ok()
         } else {
@@ -67,50 +63,47 @@ impl QuotaReservations {
     pub(super) async fn reserve(
         &self,
         member: &MemberHandle,
+        metrics: &Metrics,
         bytes: u64,
         ceiling: impl FnOnce() -> Ceiling,
     ) -> Result<PendingBytes, CallError> {
         // Slow down writes near the quota, so that compaction has time to free space.
-        let (limits, live_bytes) = (member.limits(), member.reader().space().live_bytes());
-        if may_grow(member, bytes) && limits.quota.delay_ms(live_bytes + bytes) > 0 {
-            sleep(Duration::from_millis(limits.quota.delay_ms(live_bytes + bytes))).await;
+        let (limits, started) = (member.limits(), Instant::now());
+        let delay_ms = limits.quota.delay_ms(member.occupied_bytes() + bytes);
+        if delay_ms > 0 && may_grow(member, bytes) {
+            sleep(Duration::from_millis(delay_ms)).await;
         }
 
-        let ceiling = LazyCell::new(|| if limits.sticky_nospace { Ceiling::Quota } else { ceiling() });
-        let reserve_now = move || {
+        let ceiling = LazyLock::new(|| if limits.sticky_nospace { Ceiling::Quota } else { ceiling() });
+        // This is the size up to which the write may fill the store, or `None` while an alarm forbids it.
+        let limit = || {
             if may_grow(member, bytes) {
-                return self.reserve_within(member, limits.quota, bytes);
+                return Some(limits.quota);
             }
-            match *ceiling {
-                Ceiling::Quota => Err(Admission::Never),
-                ceiling => self.reserve_within(member, ceiling.above(limits.quota), bytes),
-            }
+            (*ceiling != Ceiling::Quota || !is_alarmed(member)).then(|| ceiling.above(limits.quota))
+        };
+        let attempt = || match limit() {
+            Some(limit) => self.reserve_within(member, limit, bytes),
+            None if started.elapsed() < ALARM_WAIT && expects_end_of_alarm(member) => Err(Admission::Later),
+            None => Err(Admission::Never),
         };
 
-        let mut attempt = move || {
-            // Look before and after the attempt, because a compaction may end or become due meanwhile.
-            let expected_room = expects_room(member);
-            match reserve_now() {
-                Err(Admission::Never) if expected_room || expects_room(member) => Err(Admission::Later),
-                outcome => outcome,
-            }
-        };
-
-        let reserving = async {
-            if let Some(reserved) = self.wait_in_queue(bytes, &mut attempt).await {
+        let waiting = async {
+            if let Some(reserved) = self.wait_in_queue(bytes, attempt).await {
                 return Ok(Some(reserved));
             }
 
             // This member may not yet have applied a deletion and a compaction that freed space. So catch up with the leader
-            // before refusing the write.
+            // before refusing the write, or discarding history for it.
             member.read_barrier().await?;
-            Ok::<_, CallError>(self.wait_in_queue(bytes, &mut attempt).await)
-        };
-        let (reserving, in_vain) = (pin!(reserving), pin!(until_waiting_is_in_vain(member, bytes)));
-        let waiting = async {
-            match select(reserving, in_vain).await {
-                Either::Left((outcome, _)) => outcome,
-                Either::Right(_) => Ok(None),
+            loop {
+                let reserved = self.wait_in_queue(bytes, attempt).await;
+                let Some(limit) = limit().filter(|_| reserved.is_none() && may_compact(member)) else {
+                    return Ok(reserved);
+                };
+                if !self.queue.lock().await.make_room(member, metrics, limit, bytes).await? {
+                    return Ok(None);
+                }
             }
         };
         match timeout(member.call_timeout(), waiting).await {
@@ -126,7 +119,7 @@ impl QuotaReservations {
     async fn wait_in_queue(
         &self,
         bytes: u64,
-        mut attempt: impl FnMut() -> Result<PendingBytes, Admission>,
+        attempt: impl Fn() -> Result<PendingBytes, Admission>,
     ) -> Option<PendingBytes> {
         let mut queue_head = if self.may_skip_queue(bytes) { None } else { Some(self.queue.lock().await) };
         loop {
@@ -161,52 +154,29 @@ impl QuotaReservations {
     }
 }
 
-/// Returns whether an early compaction is due or under way, or has made room so that the alarm is about to be cleared.
-fn expects_room(member: &MemberHandle) -> bool {
-    let (limits, reader) = (member.limits(), member.reader());
-    let space = reader.space().parts();
-    if limits.history_to_keep(space, 0).is_some() {
-        return reader.pruned_revision() < reader.revision();
-    }
-    limits.compacts_early && space.has_alarm && limits.quota.has_headroom(space.current_bytes + space.history_bytes)
+/// Returns whether the history may give way to a write. Under etcd's NOSPACE alarm, the write would fail all the same.
+fn may_compact(member: &MemberHandle) -> bool {
+    let is_nospace = |alarm: &AlarmMember| alarm.alarm == AlarmType::Nospace as i32;
+    member.limits().compacts_early && !member.reader().health().alarms().iter().any(is_nospace)
 }
 
-/// Returns once a write of `bytes` has waited for a compaction that the leader does not begin.
-async fn until_waiting_is_in_vain(member: &MemberHandle, bytes: u64) {
-    let reader = member.reader();
-    loop {
-        let pruned = reader.pruned_revision();
-        let is_stuck = || expects_room(member) && !may_grow(member, bytes) && reader.compact_revision() <= pruned;
-        sleep(ALARM_AFTER).await;
-        if !is_stuck() {
-            continue;
-        }
-
-        // An alarm that stays would stop the writes even if the compaction is only late.
-        if !member.limits().sticky_nospace && !reader.space().has_quota_alarm() {
-            raise_quota_alarm(member).await;
-        }
-        sleep(REFUSAL_AFTER).await;
-        if is_stuck() {
-            return;
-        }
-    }
+fn expects_end_of_alarm(member: &MemberHandle) -> bool {
+    member.limits().compacts_early && member.limits().quota.has_headroom(member.occupied_bytes())
 }
 
-/// Returns whether the store may grow by `bytes`. Returns false if the store would exceed the quota, or if a
-/// `QUOTA_ALARM` alarm forbids growth.
-///
-/// A member raises that alarm when its store reaches the quota. The effect depends on which member raised it:
-/// - Another member's alarm always forbids growth.
-/// - This member's own alarm forbids growth only while the store is above 90 percent of the quota. Below that, the
-///   alarm is due to be cleared, so it is ignored.
+/// Returns whether the store may grow by `bytes` as it is.
 fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
-    let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
-    let live_bytes = reader.space().live_bytes();
+    !is_alarmed(member) && member.limits().quota.fits(member.reader().space().live_bytes(), bytes)
+}
+
+/// Returns whether a `QUOTA_ALARM` forbids growth. Another member's always does. This member's own is ignored once the store has
+/// headroom again, because it is then due to be cleared.
+fn is_alarmed(member: &MemberHandle) -> bool {
+    let (reader, own_id) = (member.reader(), member.identity().member_id);
     let is_from_other_member = |alarm: &AlarmMember| alarm.alarm == QUOTA_ALARM && alarm.member_id != own_id;
-    let alarm_forbids_growth = reader.space().has_quota_alarm()
-        && (!quota.has_headroom(live_bytes) || reader.health().automatic_alarms().iter().any(is_from_other_member));
-    !alarm_forbids_growth && quota.fits(live_bytes, bytes)
+    reader.space().has_quota_alarm()
+        && (!member.limits().quota.has_headroom(member.occupied_bytes())
+            || reader.health().automatic_alarms().iter().any(is_from_other_member))
 }
 
 /// Raises this member's quota alarm unless it is already active, and returns the error `NoSpace` for the refused write.

@@ -169,7 +169,7 @@ impl Authorized {
                 Some(permit) => permit,
                 None => self.wait_for_window(window, work).await?,
             };
-            let reserving = api.quota.reserve(member, bytes, || self.ceiling(&operation));
+            let reserving = api.quota.reserve(member, &api.metrics, bytes, || self.ceiling(&operation));
             let stored = self.request.timing_quota(reserving).await?;
             self.send_with_permit(WritePermit { work, stored }, operation, allowance).await
         }))

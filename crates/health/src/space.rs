@@ -43,7 +43,7 @@ fn compaction(cluster: &Cluster) -> String {
     bound_command("compaction --physical $(quorate ctl revision)", cluster.id)
 }
 
-/// If this is true, a manual compaction would only discard the history that the leader still keeps. Any member may become the leader.
+/// If this is true, a manual compaction would only discard history that no write needs to go.
 fn compacts_early(cluster: &Cluster) -> bool {
     let compacts =
         |report: &Report| report.settings.get("auto-compaction-retention").is_some_and(|kept| kept != "none");
@@ -63,7 +63,7 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
              alarm stays, {MORE_SPACE}"
         )
     } else {
-        "The leader compacts by itself if that helps. Delete keys that you do not need (`quorate ctl du` lists the largest \
+        "The history gives way to writes, so do not compact. Delete keys that you do not need (`quorate ctl du` lists the largest \
          prefixes), or raise --quota-backend-bytes"
             .to_owned()
     };
@@ -91,7 +91,7 @@ fn nearly_full(cluster: &Cluster) -> Option<Finding> {
 
     if compacts_early(cluster) {
         return Some(Finding::warning(&format!(
-            "member {name} is using {share}% of its storage quota. The leader compacts early before the history fills it. If the \
+            "member {name} is using {share}% of its storage quota. When it is full, the oldest history gives way to writes. If the \
              current data grows (see `quorate ctl du`), or to keep the whole retention, raise --quota-backend-bytes"
         )));
     }

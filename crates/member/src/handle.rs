@@ -100,13 +100,6 @@ pub struct Limits {
     pub slow_apply: Duration,
 }
 
-impl Limits {
-    /// Returns how many bytes of history an early compaction keeps, or `None` if none is due under these limits.
-    pub fn history_to_keep(&self, space: quorate_store::meta::quota::Space, growth_bytes: u64) -> Option<u64> {
-        self.quota.history_to_keep(space, growth_bytes, self.request_bytes_max as u64).filter(|_| self.compacts_early)
-    }
-}
-
 /// A handle to the running member. All client connections share it, and clones are cheap.
 #[derive(Clone)]
 pub struct MemberHandle {
@@ -260,6 +253,12 @@ impl MemberHandle {
     /// Returns the limits for client requests.
     pub fn limits(&self) -> &Limits {
         &self.inner.parts.limits
+    }
+
+    /// Returns the bytes of the store that do not give way to a write. With a retention, the history does.
+    pub fn occupied_bytes(&self) -> u64 {
+        let space = self.reader().space();
+        if self.limits().compacts_early { space.parts().current_bytes } else { space.live_bytes() }
     }
 
     /// Returns the node's latest status.

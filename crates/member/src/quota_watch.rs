@@ -5,6 +5,7 @@
 //! that there is space again, so the leader clears its alarm. The member raises it again if it is still full when it has caught
 //! up.
 
+use crate::early_compaction::EarlyCompaction;
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
 use quorate_go_compat::escape;
@@ -15,15 +16,17 @@ use quorate_proto::quoratepb::Limit;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
 use quorate_store::meta::limits::{self, is_same_limit};
-use quorate_store::meta::quota::QUOTA_ALARM;
+use quorate_store::meta::quota::{QUOTA_ALARM, Quota};
 use std::time::Duration;
 
 /// How often the store's size is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A member that compacts for its own writes has cleared its alarm before so many checks in a row have seen room.
+const CHECKS_FOR_OTHERS: u32 = 4;
 
 /// Checks the store's size for as long as the member runs.
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
-    let (mut is_warned, mut warned_prefixes) = (false, Vec::new());
+    let (mut is_warned, mut warned_prefixes, mut checks_with_room) = (false, Vec::new(), 0);
     loop {
         ticker::tick(POLL_INTERVAL).await;
         warned_prefixes = warn_of_prefixes(&handle, &warned_prefixes);
@@ -34,11 +37,21 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
             log_usage(is_warned, live_bytes, quota.bytes);
         }
         if handle.limits().sticky_nospace
-            || !quota.has_headroom(live_bytes)
+            || !quota.has_headroom(handle.occupied_bytes())
             || handle.reader().health().is_quarantined()
         {
+            checks_with_room = 0;
             continue;
         }
+
+        // The alarm of a member without a retention stops all writes until the history has made room.
+        checks_with_room = if handle.reader().space().has_quota_alarm() { checks_with_room + 1 } else { 0 };
+        let is_stuck = checks_with_room >= CHECKS_FOR_OTHERS;
+        if is_stuck && handle.is_leader() && !quota.has_headroom(live_bytes) && handle.read_barrier().await.is_ok() {
+            let limit = Quota { bytes: quota.pressure_bytes() };
+            let _ = EarlyCompaction::default().make_room(&handle, &peers.config().metrics, limit, 0).await;
+        }
+
         for AlarmMember { member_id, alarm } in clearable_alarms(&handle, &peers) {
             let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
             // If this proposal fails, the next poll tries again.

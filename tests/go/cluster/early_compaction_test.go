@@ -109,14 +109,19 @@ func startUnequal(t *testing.T, leader, followers []string) *Cluster {
 	return c
 }
 
-func TestALeaderWithoutARetentionKeepsEverything(t *testing.T) {
+func TestALeaderEndsTheAlarmOfAMemberWithoutARetention(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
-	c := startUnequal(t, []string{smallQuota}, []string{smallQuota, "--auto-compaction-retention=1h"})
-	keepsEverything(t, c.Members[1])
+	c := startUnequal(t, []string{smallQuota, "--auto-compaction-retention=1h"}, []string{smallQuota})
+	client := Client(t, c.Members[1])
+	if err := rewrite(t, client, "busy"); !errors.Is(err, rpctypes.ErrNoSpace) {
+		t.Fatalf("the rewrites end with %v", err)
+	}
+	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, c.Members[1]) })
+	PutKey(t, c.Members[1], "new", strings.Repeat("n", 500))
 }
 
-func TestALeaderCompactsForAMemberWithASmallerQuota(t *testing.T) {
+func TestAMemberWithASmallerQuotaCompactsForItsWrites(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	const retention = "--auto-compaction-retention=1h"
@@ -124,7 +129,7 @@ func TestALeaderCompactsForAMemberWithASmallerQuota(t *testing.T) {
 	Must(t, rewrite(t, Client(t, c.Members[1]), "busy"))
 }
 
-func TestALeaderFarAboveAnotherMembersQuotaCompactsUntilTheAlarmEnds(t *testing.T) {
+func TestAMemberFarAboveItsQuotaCompactsForAWrite(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	const retention = "--auto-compaction-retention=1h"
@@ -132,14 +137,10 @@ func TestALeaderFarAboveAnotherMembersQuotaCompactsUntilTheAlarmEnds(t *testing.
 	for range 2 {
 		Must(t, rewrite(t, Client(t, c.Members[0]), "busy"))
 	}
-	follower := Client(t, c.Members[1])
-	Eventually(t, ReadyLimit, "room at the follower", func() error {
-		_, err := follower.Put(within(t), "new", strings.Repeat("n", 500))
-		return err
-	})
+	PutKey(t, c.Members[1], "new", strings.Repeat("n", 500))
 }
 
-func TestALeaderKeepsTheHistoryIfTheCurrentDataFillsAnotherMembersQuota(t *testing.T) {
+func TestTheHistoryStaysIfTheCurrentDataFillsAMembersQuota(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	const retention = "--auto-compaction-retention=1h"
@@ -148,7 +149,6 @@ func TestALeaderKeepsTheHistoryIfTheCurrentDataFillsAnotherMembersQuota(t *testi
 	Must(t, rewrite(t, leader, "busy"))
 	c.Equal()
 
-	// The follower raises the alarm, and waits some seconds for a compaction before it refuses the write.
 	if _, err := Client(t, c.Members[1]).Put(within(t), "new", strings.Repeat("n", 500)); !errors.Is(err, rpctypes.ErrNoSpace) {
 		t.Errorf("the put ends with %v", err)
 	}
@@ -219,32 +219,49 @@ func TestALateInitialMemberFollowsItsClustersRetentionForNewData(t *testing.T) {
 	}
 }
 
-func TestADeletionInAStoreWithRoomCanBeUndone(t *testing.T) {
+func TestADeletionInAFullStoreCanBeUndoneUntilAWriteNeedsItsSpace(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
-	client := Client(t, Single(t, Programs(t).Server, smallQuota, "--max-request-bytes=200000", "--auto-compaction-retention=1h"))
-	for number := range 34 {
-		_, err := client.Put(within(t), fmt.Sprint("app/", number), strings.Repeat("v", 100_000))
-		Must(t, err)
+	c := start(t, smallQuota, "--auto-compaction-retention=1h")
+	s, value := c.Followers()[0], strings.Repeat("v", 100_000)
+	client := Client(t, s)
+	put := func(key string) (int64, error) {
+		reply, err := client.Put(within(t), key, value)
+		if err != nil {
+			return 0, err
+		}
+		return reply.Header.Revision, nil
+	}
+	readable := func(revision int64) bool {
+		_, err := client.Get(within(t), "app/", clientv3.WithPrefix(), clientv3.WithCountOnly(), clientv3.WithRev(revision))
+		return err == nil
 	}
 
-	// The leader looks at its store several times before a lease ends.
-	awaitChecks := func() {
-		lease, err := client.Grant(within(t), 1)
+	// The current data fills the store, so no compaction would help.
+	var last int64
+	for number := 0; ; number++ {
+		revision, err := put(fmt.Sprintf("app/%02d", number))
+		if errors.Is(err, rpctypes.ErrNoSpace) {
+			break
+		}
 		Must(t, err)
-		Eventually(t, ReadyLimit, "the end of the lease", func() error {
-			if left, err := client.TimeToLive(within(t), lease.ID); err != nil || left.TTL >= 0 {
-				return Wanted("%v, %v", left, err)
-			}
-			return nil
-		})
+		last = revision
+	}
+	for _, prefix := range []string{"app/00", "app/01", "app/"} {
+		_, err := client.Delete(within(t), prefix, clientv3.WithPrefix())
+		Must(t, err)
+	}
+	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, s) })
+	if !readable(1) {
+		t.Fatal("history is gone, although no write has needed its space")
 	}
 
-	// Data that comes and goes between two checks is a burst of history, and does get compacted.
-	awaitChecks()
-	deleted, err := client.Delete(within(t), "app/", clientv3.WithPrefix())
-	Must(t, err)
-	awaitChecks()
-	_, err = client.Get(within(t), "app/", clientv3.WithPrefix(), clientv3.WithCountOnly(), clientv3.WithRev(deleted.Header.Revision-1))
-	Must(t, err)
+	// Each write takes the space of one deletion.
+	for taken := range int64(3) {
+		_, err := put(fmt.Sprint("new/", taken))
+		Must(t, err)
+		if readable(last+taken) || !readable(last+taken+1) {
+			t.Errorf("write %d has not compacted exactly one deletion", taken)
+		}
+	}
 }

@@ -1,4 +1,4 @@
-//! Asks another member for its health, for the dashboard and for an early compaction.
+//! Asks another member for its health, for the dashboard.
 
 use super::impairment::{Impairment, fetch_version};
 use super::transport::Transport;

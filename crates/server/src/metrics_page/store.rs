@@ -97,6 +97,8 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
         .show(u64::from(reader.health().is_quarantined()));
     out.gauge("quorate_quota_warning", "1 while live data is beyond 80 percent of the quota.")
         .show(u64::from(server.handle.limits().quota.should_warn(stats.live_bytes)));
+    out.gauge("quorate_quota_occupied_bytes", "Live data, without the history if that gives way to writes.")
+        .show(server.handle.occupied_bytes());
     let alarms = server.handle.reader().health().alarms().into_iter().map(|alarm| {
         let name = AlarmType::try_from(alarm.alarm).map_or("NONE", |kind| kind.as_str_name());
         ([label("alarm_type", name), label("server_id", format!("{:x}", alarm.member_id))].join(","), 1u64)

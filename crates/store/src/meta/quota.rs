@@ -104,8 +104,6 @@ pub struct Space {
     pub current_bytes: u64,
     /// The live bytes of replaced versions and of deletions.
     pub history_bytes: u64,
-    /// Whether any member has raised [`QUOTA_ALARM`].
-    pub has_alarm: bool,
 }
 
 /// A limit on the size of the store's live data.
@@ -165,37 +163,16 @@ impl Quota {
         (u128::from(DELAY_MS_MAX) * u128::from((live_bytes - begin).min(span)) / u128::from(span)) as u64
     }
 
-    /// Returns how many bytes of history an early compaction keeps, or `None` if none is due.
-    ///
-    /// History may take most of the room between the current data and the next threshold at which writes suffer. A compaction
-    /// frees half of that room, so that watchers and readers keep the newest revisions, and the next one is not due at once.
-    ///
-    /// Nothing is due unless writes suffer, or would after `growth_bytes` more. A mistaken deletion turns current data into
-    /// history without filling the store, and only that history can undo it.
-    pub fn history_to_keep(self, space: Space, growth_bytes: u64, request_bytes_max: u64) -> Option<u64> {
-        let expected_bytes = (space.current_bytes + space.history_bytes).saturating_add(growth_bytes);
-        // A write counts for somewhat more than its request.
-        let write_bytes_max = request_bytes_max + request_bytes_max / 8;
-        if !space.has_alarm && self.has_headroom(expected_bytes) && self.fits(expected_bytes, write_bytes_max) {
-            return None;
-        }
-
-        let below = |threshold: u64| threshold.saturating_sub(space.current_bytes);
-        let (below_pressure, below_quota) = (below(self.pressure_bytes()), below(self.bytes));
-        let room = if !space.has_alarm && below_quota > 0 {
-            below_pressure.max(below_quota / 2)
-        } else if below_pressure > 0 {
-            below_pressure
-        } else {
-            below(self.with_reserve().bytes) / 2
-        };
-
-        // Under a small quota, the last tenth is too little for the largest write.
-        let room = below_quota.checked_sub(request_bytes_max).map_or(room, |rest| room.min(rest));
-        (self.bytes != 0 && space.history_bytes > room - room / 8).then_some(room / 2)
+    /// Returns how many bytes of history must go so that `bytes` more fit. Returns `None` if they fit, or if no compaction can make
+    /// them fit.
+    pub fn shortage(self, space: Space, bytes: u64) -> Option<u64> {
+        let live_bytes = space.current_bytes + space.history_bytes;
+        (self.fits(space.current_bytes, bytes) && !self.fits(live_bytes, bytes))
+            .then(|| live_bytes + bytes + 1 - self.bytes)
     }
 
-    fn pressure_bytes(self) -> u64 {
+    /// Returns the size at which an alarm is cleared.
+    pub fn pressure_bytes(self) -> u64 {
         (u128::from(self.bytes) * PRESSURE_PERCENT / 100) as u64
     }
 
@@ -270,30 +247,11 @@ mod tests {
     }
 
     #[test]
-    fn history_gives_way_before_it_reaches_the_next_threshold() {
-        let kept = |current_bytes, history_bytes, has_alarm| {
-            Quota { bytes: 10_000 }.history_to_keep(Space { current_bytes, history_bytes, has_alarm }, 2_000, 100)
-        };
-        assert_eq!([7_000, 7_001].map(|history| kept(1_000, history, false)), [None, Some(4_000)]);
-        assert_eq!(kept(8_990, 400, false), None, "a tenth of the quota is free");
-        assert_eq!(kept(8_990, 400, true), Some(5), "the alarm ends only at 90 percent");
-        assert_eq!([100, 200].map(|history| kept(9_600, history, false)), [None, Some(100)]);
-        assert_eq!([800, 900].map(|history| kept(10_500, history, true)), [None, Some(500)]);
-        assert_eq!(kept(20_000, 0, true), None);
-
-        let space = Space { current_bytes: 7_000, history_bytes: 1_700, has_alarm: false };
-        let due = |bytes, largest| Quota { bytes }.history_to_keep(space, 0, largest);
-        assert_eq!([due(10_000, 100), due(10_000, 1_400), due(0, 100)], [None, Some(800), None]);
-    }
-
-    #[test]
-    fn a_deletion_makes_no_compaction_due_while_writes_have_room() {
-        let kept = |history_bytes, growth_bytes| {
-            let space = Space { current_bytes: 0, history_bytes, has_alarm: false };
-            Quota { bytes: 10_000 }.history_to_keep(space, growth_bytes, 100)
-        };
-        assert_eq!([kept(9_000, 0), kept(9_001, 0)], [None, Some(4_500)]);
-        assert_eq!([kept(8_000, 1_000), kept(8_000, 1_001)], [None, Some(4_500)]);
+    fn history_gives_way_only_to_a_write_that_then_fits() {
+        let space = Space { current_bytes: 7_000, history_bytes: 2_900 };
+        let shortages = [99, 100, 2_999, 3_000].map(|bytes| Quota { bytes: 10_000 }.shortage(space, bytes));
+        assert_eq!(shortages, [None, Some(1), Some(2_900), None]);
+        assert_eq!(Quota { bytes: 0 }.shortage(space, 1 << 40), None);
     }
 
     #[test]

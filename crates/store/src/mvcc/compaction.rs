@@ -19,7 +19,7 @@ use crate::storage::key_index::Garbage;
 use crate::storage::revlog::{Location, LowDiskSpace, RevLog};
 use bytes::Bytes;
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Pruning one key uses this many bytes of a compaction step's work budget (`bytes_max`).
 const KEY_COST_BYTES: usize = 256;
@@ -74,6 +74,8 @@ pub(crate) struct Compaction {
     /// Set if the latest step could not begin a rewrite because the disk was too full. The value says whether the
     /// shortage of space is temporary.
     pub(crate) low_disk_space: Option<LowDiskSpace>,
+    /// The revision of a sweep that has just ended, until the store publishes it.
+    pub(crate) pruned: Option<i64>,
     /// The leaf nodes that pruning has removed from the key index's tree. Their memory is freed later, a little at a
     /// time, because freeing gigabytes at once can stall the machine.
     pub(crate) garbage: Garbage,
@@ -186,7 +188,7 @@ impl Compaction {
         };
 
         if self.stage.is_none() {
-            core.pruned_revision.store(job.revision, Release);
+            self.pruned = Some(job.revision);
             if job.is_thorough {
                 log.defragment();
             }

@@ -10,12 +10,10 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The most versions of one key that [`SpaceReader::revision_keeping`] reads, so that it holds the lock only briefly.
-const SAMPLES_MAX: usize = 1_024;
-/// The cost of reading one of them, in the unit of [`TURN_WORK`].
-const SAMPLE_WORK: u64 = 256;
-/// That function groups versions by this many leading bits of their age.
-const AGE_BITS: u32 = 5;
+/// The most revisions that [`SpaceReader::revision_freeing`] considers. That bounds its memory, and its time under the lock.
+const REVISIONS_MAX: usize = 1 << 18;
+/// The cost of looking at one version, in the unit of [`TURN_WORK`].
+const VERSION_WORK: u64 = 256;
 
 /// Reads the space that the store uses. Each call sees the newest applied state.
 #[derive(Clone, Copy)]
@@ -33,19 +31,18 @@ impl SpaceReader<'_> {
     pub fn parts(&self) -> Space {
         let current_bytes = self.core.counters.current_bytes.load(Relaxed);
         let history_bytes = self.live_bytes().saturating_sub(current_bytes);
-        Space { current_bytes, history_bytes, has_alarm: self.has_quota_alarm() }
+        Space { current_bytes, history_bytes }
     }
 
-    /// Returns the revision at which a compaction leaves about `history_bytes` of history, or `None` if the compactions so far
-    /// leave no more than that. This visits every key, so do not call it on a network thread.
-    pub fn revision_keeping(&self, history_bytes: u64) -> Option<i64> {
-        let (newest, compacted) = {
-            let state = self.core.state.read();
-            (state.revision, state.compact_revision)
-        };
+    /// Returns the revision for a compaction that frees at least `needed_bytes`, and beyond those only what fits into `spare_bytes`.
+    /// Returns `None` if none frees enough. A need of very many revisions is met in part.
+    ///
+    /// This visits every key, so do not call it on a network thread.
+    pub fn revision_freeing(&self, needed_bytes: u64, spare_bytes: u64) -> Option<i64> {
+        let (newest, wanted_bytes) = (self.core.state.read().revision, needed_bytes + spare_bytes);
 
-        // A histogram of the history's bytes, by the number of revisions since they were replaced or deleted.
-        let mut by_age = BTreeMap::<i64, u64>::new();
+        // The oldest revisions at which a compaction frees something, with their bytes. None after `limit` is wanted.
+        let (mut freed, mut total_bytes, mut limit) = (BTreeMap::<i64, u64>::new(), 0, newest);
         let mut rest = Some(KeyRange::all());
         while let Some(range) = rest.take() {
             let mut work = 0;
@@ -56,30 +53,40 @@ impl SpaceReader<'_> {
                 }
                 work += key_work(key);
 
-                let stride = versions.len().div_ceil(SAMPLES_MAX).max(1);
-                for number in (0..versions.len()).step_by(stride) {
+                for number in 0..versions.len() {
                     let version = versions.get(number);
-                    let last = if version.is_deletion() { number } else { number + 1 };
-                    let Some(ended) = (last < versions.len()).then(|| versions.get(last).main) else { break };
+                    // A compaction keeps the deletions of its own revision.
+                    let revision = match version.is_deletion() {
+                        true => version.main + 1,
+                        false if number + 1 < versions.len() => versions.get(number + 1).main,
+                        false => break,
+                    };
+                    if revision > limit {
+                        break;
+                    }
 
-                    let age = (newest - ended).max(0);
-                    let shift = (age.max(1).ilog2() + 1).saturating_sub(AGE_BITS);
-                    let bytes = u64::from(version.location.length) * stride as u64;
-                    *by_age.entry(age >> shift << shift).or_default() += bytes;
-                    work += SAMPLE_WORK;
+                    work += VERSION_WORK;
+                    *freed.entry(revision).or_default() += u64::from(version.location.length);
+                    total_bytes += u64::from(version.location.length);
+                    while let Some((&last, &bytes)) = freed.last_key_value()
+                        && (total_bytes - bytes >= wanted_bytes || freed.len() > REVISIONS_MAX)
+                    {
+                        freed.remove(&last);
+                        (total_bytes, limit) = (total_bytes - bytes, last - 1);
+                    }
                 }
                 ControlFlow::Continue(())
             });
         }
 
-        let mut kept = 0;
-        let (age, _) = by_age.into_iter().find(|(_, bytes)| {
-            kept += bytes;
-            kept > history_bytes
-        })?;
+        if total_bytes < needed_bytes && freed.len() < REVISIONS_MAX {
+            return None;
+        }
 
-        // A compaction keeps the deletions of its own revision, so go one further.
-        Some((newest - age + 1).min(newest)).filter(|&revision| revision > compacted)
+        // The last revision may be a large deletion, which only the history can undo.
+        let (last, bytes) = freed.pop_last()?;
+        let is_spared = total_bytes > wanted_bytes && total_bytes - bytes >= needed_bytes;
+        if is_spared { freed.into_keys().next_back() } else { Some(last) }
     }
 
     /// Returns the size of a key with its value, or `None` if the key does not exist.

@@ -6,7 +6,7 @@ use crate::meta::feature_level::FeatureLevel;
 use crate::meta::quota::QUOTA_ALARM;
 use crate::storage::revlog::{Compressed, Compression, LowDiskSpace};
 use std::ops::Range;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 /// The most bytes of replaced files that wait for the end of their sweep.
 const RETIRED_BYTES_MAX: u64 = 64 << 20;
@@ -24,6 +24,11 @@ impl Store {
             || self.compaction.step(&self.core, &mut self.log, bytes_max, compresses)?
             || self.begin_saving_if_due();
         self.count_sizes();
+
+        // Whoever sees the end of a sweep must see its free space too, or would compact again.
+        if let Some(revision) = self.compaction.pruned.take() {
+            self.core.pruned_revision.store(revision, Release);
+        }
         Ok(more)
     }
 

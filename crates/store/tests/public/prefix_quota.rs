@@ -280,23 +280,30 @@ fn a_log_of_the_previous_level_has_no_reserve() {
 }
 
 #[test]
-fn an_early_compaction_keeps_the_newest_history() {
-    let mut member = Member::new();
-    // Many small changes precede a few large ones, so the number of revisions says nothing about the bytes.
-    (0..2_000).for_each(|_| write(&mut member, "small", 1).unwrap());
-    (0..40).for_each(|_| write(&mut member, "large", 1_000).unwrap());
-    let space = member.store.reader().space().parts();
-    assert!((1_000..1_200).contains(&space.current_bytes), "{space:?}");
-    member = member.restarted();
-    let reader = member.store.reader();
-    assert_eq!(reader.space().parts(), space);
+fn an_early_compaction_frees_no_more_than_is_needed() {
+    for seed in 0..20 {
+        let (mut random, mut member) = (SeededRandom::new(seed), Member::new());
+        for _ in 0..200 {
+            let key = format!("key/{}", random.below(8));
+            if random.one_in(10) {
+                let delete = DeleteRangeRequest { key: key.into(), range_end: "kez".into(), prev_kv: false };
+                member.apply(Operation::DeleteRange(delete)).unwrap();
+            } else {
+                write(&mut member, &key, [1, 50, 1_000][random.below(3) as usize]).unwrap();
+            }
+        }
+        member = member.restarted();
+        let reader = member.store.reader();
+        let history_bytes = reader.space().parts().history_bytes;
+        assert_eq!(reader.space().revision_freeing(history_bytes + 1, 0), None);
 
-    for kept in [90_000, 20_000, 0] {
-        let revision = reader.space().revision_keeping(kept).unwrap();
-        member.apply(Operation::Compact(CompactionRequest { revision, physical: false })).unwrap();
-        while member.store.maintain(1 << 20).unwrap() {}
-        let left = reader.space().parts().history_bytes;
-        assert!((kept * 3 / 4..=kept).contains(&left), "{left} bytes are left in place of {kept}");
+        let (needed, spare) = (1 + random.below(history_bytes / 2), random.below(2) * 3_000);
+        let chosen = reader.space().revision_freeing(needed, spare).unwrap();
+        let [before, at] = [chosen - 1, chosen].map(|revision| {
+            member.apply(Operation::Compact(CompactionRequest { revision, physical: false })).unwrap();
+            while member.store.maintain(1 << 20).unwrap() {}
+            history_bytes - reader.space().parts().history_bytes
+        });
+        assert!(at >= needed && (before < needed || at <= needed + spare), "seed {seed}: {before}, {at}, {needed}");
     }
-    assert_eq!(reader.space().revision_keeping(0), None);
 }
