@@ -54,6 +54,11 @@ const refusalOf = ({ code = 0, message }) => new (UNAVAILABLE_CODES.includes(cod
  * @param {Response} response
  */
 async function failureOf(response) {
+  // A member that refuses this page's origin says why in plain text.
+  if (response.status === 403 && response.headers.get("Content-Type")?.startsWith("text/plain")) {
+    return new Refused((await response.text()).trim());
+  }
+
   /** @type {ErrorReply | undefined} */
   const reply = await response.json().catch(() => undefined);
   if (response.status === 413) return new Refused("The request is too large.");

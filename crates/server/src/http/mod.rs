@@ -20,7 +20,7 @@ use quorate_api_core::{ClientProtocol, Origin};
 use quorate_api_v3::gateway::{self, socket};
 use quorate_etcd_releases::retired;
 use quorate_net::access::Allowed;
-use quorate_net::access::browser::{BrowserPolicy, add_cors_headers};
+use quorate_net::access::browser::BrowserPolicy;
 use quorate_net::connection::{ConnectionInfo, DrainingBody};
 use quorate_net::grpc::body::{ReplyBody, ResponseFuture};
 use quorate_net::reply::{JSON, content, json, method_not_allowed, not_found, refusal, version_text};
@@ -56,13 +56,13 @@ pub(crate) fn respond(
         member_urls: &member_urls,
         is_host_checked: info.is_encrypted || server.http.hosts != Allowed::Any,
     };
-    let allowed_origin = match policy.admit(&request) {
-        Ok(origin) => origin,
+    let audience = match policy.admit(&request) {
+        Ok(audience) => audience,
         Err(reason) => return Box::pin(ready(refusal(StatusCode::FORBIDDEN, format!("{reason}\n")))),
     };
     let with_cors = move |mut response: Response<ReplyBody>| {
-        if let Some(origin) = allowed_origin.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
-            add_cors_headers(response.headers_mut(), origin);
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            audience.mark(response.headers_mut());
         }
         response
     };
