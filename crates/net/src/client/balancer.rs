@@ -251,18 +251,6 @@ impl Balancer {
         probes.any(ready).await
     }
 
-    /// Returns whether renewals pass a load balancer, at which streams are scarce.
-    pub fn renews_through_load_balancer(&self) -> bool {
-        self.endpoints.lock().iter().any(|server| server.renewals.is_load_balancer())
-    }
-
-    /// Returns whether all streams are known to reach their servers without a load balancer.
-    pub fn is_direct(&self) -> bool {
-        let endpoints = self.endpoints.lock();
-        let mut used = endpoints.iter().flat_map(Server::channels).filter(|channel| channel.has_connected()).peekable();
-        used.peek().is_some() && !used.any(Channel::is_load_balancer)
-    }
-
     /// Connects to any server.
     pub async fn connect(&self) -> Result<(), Unreachable> {
         connect_any(&self.ordered_channels(Route::of(Method::HealthCheck))).await

@@ -1,6 +1,8 @@
 //! A gRPC connection to one server. It is opened on first use, and again when a call finds it closed.
 //!
 //! Invariant: a channel sends each request at most once. Its callers decide what is retried.
+//!
+//! Nothing tells a load balancer from a member for certain, so a channel always behaves as if one stood in between.
 
 #[cfg(test)]
 mod tests;
@@ -10,7 +12,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::header::{HeaderMap, HeaderValue, SERVER, USER_AGENT};
+use http::header::{HeaderMap, HeaderValue, USER_AGENT};
 use http::uri::PathAndQuery;
 use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
@@ -48,8 +50,6 @@ const REVIVAL_TIMEOUT: Duration = Duration::from_secs(1);
 const OVERFLOWS_MAX: usize = 255;
 /// How many connections of a channel may be left to responses that wait for their readers.
 const PACED_CONNECTIONS_MAX: usize = 64;
-/// A server that allows no more streams than this is taken for a load balancer.
-const BALANCER_STREAMS_MAX: usize = 256;
 
 /// The result of a channel's last probe, from the best to the worst. It only orders channels, and excludes none: a load balancer
 /// may refuse the probe, and pass the real calls.
@@ -117,8 +117,6 @@ struct State {
     /// The queue of [`Channel::take_turn`], with the stream limit for which it was made.
     turns: Option<(usize, Arc<Semaphore>)>,
     responsiveness: Responsiveness,
-    /// Whether nginx has answered the probe of the connection.
-    is_nginx: bool,
     /// The time and the error of the latest failure. A new connection clears it.
     failure: Option<(Instant, DialError)>,
 }
@@ -247,14 +245,11 @@ impl Channel {
         }
     }
 
-    /// Prepares for a stream that may never end. Returns false if nginx has no server for it.
+    /// Prepares for a stream that may never end. Returns false if a load balancer has no server for it.
     ///
     /// nginx gives a failed server one trial request in each `fail_timeout`, and trusts it again only when that request has ended.
     /// So a short call must take the trial.
     pub(super) async fn revive_upstream(&self, sender: &mut Sender) -> bool {
-        if !self.0.state.lock().is_nginx {
-            return true;
-        }
         let probed = timeout(REVIVAL_TIMEOUT, sender.send_request(self.probe_beside_calls())).await;
         !matches!(probed, Ok(Ok(response)) if response.status() == StatusCode::BAD_GATEWAY)
     }
@@ -295,12 +290,8 @@ impl Channel {
         self.0.state.lock().stream_limit.as_ref().map_or(usize::MAX, StreamLimit::get)
     }
 
-    pub(super) fn is_load_balancer(&self) -> bool {
-        self.stream_limit() <= BALANCER_STREAMS_MAX
-    }
-
     fn may_be_held_up(&self) -> bool {
-        Arc::strong_count(&self.0.paced) > 1 && self.is_load_balancer()
+        Arc::strong_count(&self.0.paced) > 1
     }
 
     /// Returns the mark that keeps further calls off this connection while it is upgraded.
@@ -399,10 +390,6 @@ impl Channel {
         let Some(probe) = probe else { return Ok(sender) };
 
         let probed = timeout(PROBE_TIMEOUT_MAX.min(self.0.settings.dial_timeout / 2), probe).await;
-        if let Ok(Ok(response)) = &probed {
-            let server = response.headers().get(SERVER);
-            self.0.state.lock().is_nginx = server.is_some_and(|name| name.as_bytes().starts_with(b"nginx"));
-        }
         let responsiveness = match probed {
             Ok(Ok(response)) if response.status().is_success() => Responsiveness::Answered,
             Ok(Ok(response)) if response.status().is_server_error() => Responsiveness::Unavailable,
@@ -442,11 +429,6 @@ impl Channel {
     /// Returns the connection if it is open.
     pub(super) fn connected(&self) -> Option<Sender> {
         self.0.state.lock().sender.as_ref().filter(|sender| !sender.is_closed()).cloned()
-    }
-
-    /// Returns whether there has ever been a connection.
-    pub(super) fn has_connected(&self) -> bool {
-        self.0.state.lock().sender.is_some()
     }
 
     /// Returns whether a connection has ended, and no other has replaced it.

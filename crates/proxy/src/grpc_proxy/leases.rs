@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 const CLIENT_RENEWALS_MAX: usize = 256;
 /// The maximum number of unanswered renewals on a stream to a member.
 const UNANSWERED_MAX: usize = 4_096;
-/// nginx spends one of its few connections on each open stream. So behind a load balancer, only this many callers with a token
+/// nginx spends one of its few connections on each open stream. So only this many callers with a token
 /// keep their stream between renewals. The others open a new one each time, with their own token.
 static IDLE_STREAMS: Semaphore = Semaphore::const_new(64);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -127,11 +127,7 @@ impl Renewals {
         let mut waiting_since = Instant::now();
         let mut right_to_idle = None;
         loop {
-            if self.unanswered.is_empty()
-                && right_to_idle.is_none()
-                && has_credentials(&self.metadata)
-                && self.proxy.balancer.renews_through_load_balancer()
-            {
+            if self.unanswered.is_empty() && right_to_idle.is_none() && has_credentials(&self.metadata) {
                 let Ok(permit) = IDLE_STREAMS.try_acquire() else { return Ok(()) };
                 right_to_idle = Some(permit);
             }

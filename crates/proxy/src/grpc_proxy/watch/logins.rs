@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// The streams that may have a token behind a load balancer. Further logins join a common stream.
+/// The streams that may have a token. Further logins join a common stream.
 pub(super) static LOGIN_STREAMS: Semaphore = Semaphore::const_new(64 + RESERVED_STREAMS);
 /// This many of them are kept for the watches that must wait at the member, as for a rate limit.
 const RESERVED_STREAMS: usize = 32;
@@ -69,7 +69,6 @@ impl Login {
         let declined_at = *proxy.shared_watches.common_streams.declined_at.lock();
         if LOGIN_STREAMS.available_permits() > RESERVED_STREAMS
             || declined_at.is_some_and(|at| at.elapsed() < DECLINED_PAUSE)
-            || proxy.balancer.is_direct()
         {
             return None;
         }
