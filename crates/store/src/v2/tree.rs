@@ -65,7 +65,7 @@ impl Tree {
         self.walk(&mut |path, node| {
             // Every tree has the directory of the keys, so it is free.
             if path != KEYS {
-                bytes += node.bytes(split(path).1);
+                bytes += node.bytes(path);
             }
             if node.expiration_ns != 0 {
                 deadlines.insert((node.expiration_ns, path.into()));
@@ -95,9 +95,9 @@ impl Tree {
         self.bytes
     }
 
-    /// Returns the bytes of the values in the newest events.
+    /// Returns the bytes of the paths and values in the newest events.
     pub(crate) fn history_bytes(&self) -> u64 {
-        self.history.values_bytes() as u64
+        self.history.bytes() as u64
     }
 
     /// Returns the earliest expiration time, in ns since 1970.
@@ -288,18 +288,18 @@ impl Tree {
         let before_ns = prev_node.as_ref().and_then(|before| before.expiration_ns).unwrap_or(0);
         self.move_deadline(path, before_ns, node.expiration_ns);
         let (parent, name) = split(path);
-        self.bytes += node.bytes(name);
+        self.bytes += node.bytes(path);
         if prev_node.is_some() {
             let replaced = std::mem::replace(self.find_mut(path).expect("found before"), node);
-            self.bytes -= replaced.bytes(name);
+            self.bytes -= replaced.bytes(path);
             return Ok((Event { action, node: image, prev_node, refresh: false }, None));
         }
         let mut at = &mut self.root;
-        for name in names(parent) {
+        for own in ancestry(parent).skip(1) {
             let children = at.children_mut().expect("find went this way");
-            at = children.get_or_insert_with(name, || {
+            at = children.get_or_insert_with(split(own).1, || {
                 let directory = Node::directory(next);
-                self.bytes += directory.bytes(name);
+                self.bytes += directory.bytes(own);
                 directory
             });
         }
@@ -363,9 +363,8 @@ impl Tree {
     fn write(&mut self, node_write: &NodeWrite<'_>, action: Action) -> Event {
         let next = self.index + 1;
         let NodeWrite { path, value, refresh, expiration_ns, now_ns, .. } = *node_write;
-        let name = split(path).1;
         let node = self.find_mut(path).expect("found before");
-        let bytes_before = node.bytes(name);
+        let bytes_before = node.bytes(path);
         let prev_node = Some(node.image(path, Depth::Node, now_ns));
         let before_ns = std::mem::replace(&mut node.expiration_ns, expiration_ns);
         if let Content::File(content) = &mut node.content {
@@ -375,7 +374,7 @@ impl Tree {
             }
         }
         let image = Image { modified_index: next, ..node.image(path, Depth::Node, now_ns) };
-        let bytes = node.bytes(name);
+        let bytes = node.bytes(path);
         self.bytes = self.bytes - bytes_before + bytes;
         self.move_deadline(path, before_ns, expiration_ns);
         Event { action, node: image, prev_node, refresh }
@@ -417,7 +416,7 @@ impl Tree {
         let node = self.find_mut(parent)?.children_mut()?.remove(name)?;
         let (deadlines, bytes) = (&mut self.deadlines, &mut self.bytes);
         node.walk(&mut path.to_vec(), &mut |path, node| {
-            *bytes -= node.bytes(split(path).1);
+            *bytes -= node.bytes(path);
             if node.expiration_ns != 0 {
                 deadlines.remove(&(node.expiration_ns, path.into()));
             }
