@@ -1554,7 +1554,7 @@ pub struct MemberPublish {
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The member's time of day, in microseconds since 1970. See `Timeline.awaits_revision_bump`.
+    /// The member's `revision_clock`, in microseconds since 1970. See `Timeline.awaits_revision_bump`.
     #[prost(int64, tag = "4")]
     pub unix_us: i64,
 }

@@ -11,6 +11,7 @@ use quorate_net::tls::Security;
 use quorate_proto::quoratepb::MemberPublish;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_server_config::Config;
+use quorate_store::meta::timeline::revision_clock;
 use quorate_store::reader::StoreReader;
 use std::io::IsTerminal;
 use std::time::{Duration, SystemTime};
@@ -96,8 +97,8 @@ async fn until_known(handle: &MemberHandle, publish: &MemberPublish) {
 /// Publishes this member's name and addresses. When it returns, the member has applied everything that was committed before.
 async fn publish_member(handle: &MemberHandle, publish: &MemberPublish, peers: &Transport) {
     loop {
-        let timed =
-            MemberPublish { unix_us: quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000, ..publish.clone() };
+        let unix_us = revision_clock(quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000);
+        let timed = MemberPublish { unix_us, ..publish.clone() };
         let proposed = tokio::select! {
             proposed = handle.propose(None, Operation::MemberPublish(timed)) => proposed,
             () = until_known(handle, publish) => return,

@@ -31,10 +31,14 @@ pub const CLOCK_S: i64 = 3_600;
 /// The shortest pause of locks by default, s. It is the TTL of a session in etcd's recipes.
 pub const PAUSE_S_MIN: i64 = 60;
 
-/// After a loss of data, the revision is the number of microseconds since this time: 2026-01-01, in s since 1970. No timeline
-/// makes a million revisions a second, so the result exceeds the revisions of every earlier timeline, even of an unknown one.
+/// After a loss of data, the revision is the number of microseconds of the [`revision_clock`] since this time: 2026-01-01, in s since
+/// 1970. No timeline makes revisions that fast, so the result exceeds those of every earlier timeline, even of an unknown one.
 const EPOCH_S: i64 = 1_767_225_600;
 const REVISIONS_PER_S: i64 = 1_000_000;
+/// The clock slows down at this time: 2028-01-01. Release 0.8.0 keeps the old pace, so its restores must be over by then.
+const SLOWER_FROM_S: i64 = 1_830_297_600;
+/// From then on it gives 50,000 revisions a second.
+const SLOWDOWN: i64 = 20;
 /// The amount that is added to the known revisions if the clock is behind them.
 const FALLBACK_BUMP: i64 = 1_000_000_000;
 /// The revisions that only a jump by the clock gives, from April 2026 on. A client may also name the highest possible one.
@@ -237,7 +241,15 @@ fn succession(mut timelines: Vec<Replaced>, parent: u64, given: &Succession) -> 
     Succession { timelines, ..given.clone() }
 }
 
-/// Returns a revision, or an index of the v2 API, above `known` and above those of every timeline before this time of day.
+/// Converts the time of day into the time that revisions follow, both in microseconds since 1970. It keeps them at 14 digits until
+/// 2051, because Lua's cjson rounds longer numbers, and its watchers would miss events.
+pub fn revision_clock(unix_us: i64) -> i64 {
+    let slower_us = unix_us.saturating_sub(SLOWER_FROM_S * REVISIONS_PER_S).max(0);
+    unix_us - slower_us + slower_us / SLOWDOWN
+}
+
+/// Returns a revision, or an index of the v2 API, above `known` and above those of every timeline before this time of the
+/// [`revision_clock`]. The apply loop calls this, so it is a stored format.
 /// Returns `None` if there is no room above `known`.
 pub(crate) fn unused_revision(known: i64, unix_us: i64) -> Option<i64> {
     let by_clock = unix_us.saturating_sub(EPOCH_S * REVISIONS_PER_S);
@@ -247,7 +259,7 @@ pub(crate) fn unused_revision(known: i64, unix_us: i64) -> Option<i64> {
 
 /// Cancels every watch as compacted, ensures that no revision or v2 index repeats, and pauses new locks.
 fn protect_clients(checkpoint: &mut Checkpoint, loss: DataLoss) -> Result<(), RevisionOverflow> {
-    let unix_us = loss.unix_s.saturating_mul(REVISIONS_PER_S);
+    let unix_us = revision_clock(loss.unix_s.saturating_mul(REVISIONS_PER_S));
     let beyond = |known: i64| unused_revision(known, unix_us).ok_or(RevisionOverflow(known));
     checkpoint.revision = beyond(checkpoint.revision.max(loss.known_revision))?;
     checkpoint.compact_revision = checkpoint.revision;
@@ -430,6 +442,18 @@ mod tests {
         let second = at(1_000, at(0, 30));
         assert!(second >= at(0, 30) + REVISIONS_PER_S);
         assert!(at(2 * REVISIONS_PER_S, 30) > second);
+    }
+
+    #[test]
+    fn revisions_rise_with_the_clock_and_keep_14_digits_for_decades() {
+        let revision = |unix_s| after_loss(parent(), 35, unix_s).revision;
+        assert_eq!(revision(SLOWER_FROM_S), (SLOWER_FROM_S - EPOCH_S) * 1_000_000, "as in release 0.8.0");
+        for unix_s in (0..24).map(|years| SLOWER_FROM_S + years * 365 * 86_400) {
+            assert!(revision(unix_s + 1) >= revision(unix_s) + 50_000 && revision(unix_s) < 10_i64.pow(14), "{unix_s}");
+        }
+
+        let of_old_pace = (SLOWER_FROM_S + 1_000_000 - EPOCH_S) * 1_000_000;
+        assert!(after_loss(parent(), of_old_pace, SLOWER_FROM_S + 1_000_001).revision > of_old_pace);
     }
 
     #[test]
