@@ -62,7 +62,7 @@ pub enum Role {
 pub enum State {
     /// It serves linearizable reads and accepts writes.
     Serving,
-    /// It says only that it is neither displaced nor quarantined, and gives no report.
+    /// It says only that it is not impaired, and gives no report.
     Connected,
     /// It was added, and has never started.
     NotStarted,

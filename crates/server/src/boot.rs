@@ -217,6 +217,7 @@ impl Server {
             tls.dialer.clone(),
             tls.trust.clone(),
             metrics.clone(),
+            audit.clone(),
             &threads,
         )?;
         let (handle, peers) = (member.handle().clone(), member.peers().clone());

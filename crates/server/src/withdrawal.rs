@@ -6,7 +6,7 @@
 //! | state | withdrawn |
 //! |---|---|
 //! | superseded, waits to join, or waits for a takeover | always |
-//! | displaced or quarantined | while others can serve, since it may otherwise hold the last copy |
+//! | displaced, quarantined, or its audit log fails | while others can serve, since it may otherwise hold the last copy |
 //!
 //! A member that only lacks a leader does not withdraw, and neither does etcd's.
 
@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const QUARANTINED: &str = "quorate: this member is quarantined until it has replaced its corrupt data (alarm CORRUPT)";
+const UNAUDITED: &str = "quorate: this member cannot write its audit log";
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// An impaired member takes clients again after so many checks in a row without a confirmation. One may fail by chance.
@@ -81,6 +82,7 @@ impl Withdrawal {
                 match impairment {
                     Impairment::Displaced => self.begin(&CallError::Displaced.to_string()),
                     Impairment::Quarantined => self.begin(QUARANTINED),
+                    Impairment::Unaudited => self.begin(UNAUDITED),
                 }
             } else {
                 unconfirmed_checks = unconfirmed_checks.saturating_add(1);

@@ -12,6 +12,7 @@ use quorate_net::tls::TlsDialer;
 use quorate_store::meta::timeline::TimelineId;
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
+use quorate_telemetry::audit::AuditLog;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -44,6 +45,8 @@ pub struct PeerConfig {
     pub snapshots: Arc<SnapshotSlots>,
     /// Where traffic is counted.
     pub metrics: Arc<Metrics>,
+    /// A member whose audit log refuses writes is impaired.
+    pub audit: Option<Arc<AuditLog>>,
     /// TLS for connections to peers.
     pub dialer: Arc<TlsDialer>,
     /// Decides who may act as a member.

@@ -21,26 +21,39 @@ pub enum Impairment {
     /// It writes no log, so it does not count toward a quorum either.
     Displaced,
     Quarantined,
+    /// It refuses writes, because it cannot write its audit log.
+    Unaudited,
 }
 
 impl Impairment {
     /// Returns this member's impairment.
     pub fn of(config: &PeerConfig) -> Option<Self> {
-        let displaced = config.disk.is_displaced().then_some(Self::Displaced);
-        displaced.or_else(|| config.reader.health().is_quarantined().then_some(Self::Quarantined))
+        if config.disk.is_displaced() {
+            Some(Self::Displaced)
+        } else if config.reader.health().is_quarantined() {
+            Some(Self::Quarantined)
+        } else {
+            config.audit.as_ref().is_some_and(|audit| audit.refuses_writes()).then_some(Self::Unaudited)
+        }
     }
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Displaced => "displaced",
             Self::Quarantined => "quarantined",
+            Self::Unaudited => "audit log fails",
         }
     }
 
-    /// Releases before 0.7.0 report no impairment.
+    /// An unknown name counts as the worst impairment.
     pub(super) fn reported_in(response: &Fetched) -> Option<Self> {
         let name = response.headers.get(IMPAIRMENT_HEADER)?;
-        Some(if name == Self::Quarantined.name() { Self::Quarantined } else { Self::Displaced })
+        Some(
+            [Self::Quarantined, Self::Unaudited]
+                .into_iter()
+                .find(|known| name == known.name())
+                .unwrap_or(Self::Displaced),
+        )
     }
 }
 
@@ -64,7 +77,7 @@ pub async fn can_others_serve(transport: &Transport, own: Impairment) -> bool {
     false
 }
 
-/// A cluster serves if a quorum of its `voters` writes the log, and one of them has a sound store.
+/// A cluster serves if a quorum of its `voters` writes the log, and one of them has no impairment.
 fn can_serve(voters: usize, answers: &[Option<Impairment>]) -> bool {
     let writing = answers.iter().filter(|answer| **answer != Some(Impairment::Displaced));
     writing.count() > voters / 2 && answers.contains(&None)
@@ -99,6 +112,8 @@ mod tests {
             (3, &[displaced, displaced, sound], false),
             (3, &[displaced, quarantined, sound], true),
             (3, &[quarantined, quarantined], false),
+            (3, &[Some(Impairment::Unaudited), sound], true),
+            (3, &[Some(Impairment::Unaudited); 3], false),
             (5, &[displaced, displaced, sound, sound, sound], true),
         ] {
             assert_eq!(can_serve(voters, answers), expected, "{answers:?} of {voters}");

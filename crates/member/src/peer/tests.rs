@@ -93,6 +93,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
     let peer_tls = if let Security::Tls(acceptor) = &listener.security { Some(acceptor.clone()) } else { None };
     let trust = Trust { peer_tls, verifies_peers: tls.verifies_peer(), ..Trust::of_plain_port("token") };
     let transport = Transport::new(PeerConfig {
+        audit: None,
         started: std::time::Instant::now(),
         trust: Arc::new(trust),
         keyring: None,

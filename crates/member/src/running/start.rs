@@ -34,6 +34,7 @@ use quorate_store::meta::timeline::{TimelineId, timeline_id_in};
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::{Disk, wait_while_busy};
 use quorate_store::store::Store;
+use quorate_telemetry::audit::AuditLog;
 use quorate_telemetry::metrics::Metrics;
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
@@ -70,6 +71,7 @@ impl RunningMember {
         dialer: Arc<TlsDialer>,
         trust: Arc<Trust>,
         metrics: Arc<Metrics>,
+        audit: Option<Arc<AuditLog>>,
         client_threads: &ClientThreads,
     ) -> anyhow::Result<Self> {
         let Storage { disk: files, store, wal, mut recovered, identity, incarnation, imported_leases, is_superseded } =
@@ -106,7 +108,8 @@ impl RunningMember {
             .build()
             .map(ManuallyDrop::new)
             .context("cannot start the node's runtime")?;
-        let peers = wiring.transport(first_timeline(&store, &recovered), dialer, trust, node_runtime.handle().clone());
+        let peers =
+            wiring.transport(first_timeline(&store, &recovered), dialer, trust, audit, node_runtime.handle().clone());
         if config.initial_check || integrity::is_single_node_with_corrupt_alarm(&wiring.reader) {
             integrity::check_at_start(&wiring.reader);
         }
@@ -170,6 +173,7 @@ impl Wiring<'_> {
         first_timeline: TimelineId,
         dialer: Arc<TlsDialer>,
         trust: Arc<Trust>,
+        audit: Option<Arc<AuditLog>>,
         runtime: Handle,
     ) -> Transport {
         let open_keyring = || Keyring::open(self.files.clone(), |id| self.reader.cluster().is_removed(id));
@@ -190,6 +194,7 @@ impl Wiring<'_> {
             apply: self.apply.clone(),
             snapshots: self.snapshots.clone(),
             metrics: self.metrics.clone(),
+            audit,
             dialer,
             trust,
             keyring,

@@ -16,6 +16,7 @@ use crate::metrics::Metrics;
 use anyhow::Context;
 use parking_lot::{Condvar, Mutex};
 use quorate_go_compat::Timestamp;
+use scopeguard::ScopeGuard;
 use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -28,11 +29,11 @@ use tokio::sync::watch;
 
 /// The most bytes of lines that wait. The writer holds at most as many again.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
-/// The log counts as failing when this many bytes wait. The rest of the buffer is for the calls that are under way.
+/// A change waits with its line while this many bytes wait. The rest of the buffer is for the lines that cannot wait.
 const BEHIND_BYTES: usize = BUFFER_BYTES_MAX / 4;
 /// Lines gather for this long, so that one write serves many calls, unless a call waits for its line.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// The log also counts as failing when a call has waited this long for its line.
+/// The log counts as failing when a call has waited this long for the disk.
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// This much of the file's end is searched for the last sequence number. It is more than two lines can have.
@@ -60,7 +61,7 @@ pub struct AuditLog {
     changed: Condvar,
     /// The sequence number of the newest line that the file has taken. It also signals a failure.
     written: watch::Sender<u64>,
-    /// Whether the last write failed, or too many bytes wait.
+    /// Whether the last write failed, hangs, or is so slow that lines are lost.
     is_failing: AtomicBool,
     /// Bound the lines of calls that failed, so that those cannot push all other lines out of the files. Callers without a user have
     /// a bound of their own, so they cannot hide the refusals of users.
@@ -142,10 +143,18 @@ impl AuditLog {
     /// Records a change if the rules select it. The future returns whether its line is on disk, or was not needed.
     pub fn record_durably<'a>(&'a self, event: &Event<'_>) -> impl Future<Output = bool> + use<'a> {
         let fields = self.settings.rules.record(event).then(|| event.fields());
-        let appended = fields.as_ref().and_then(|fields| self.append(fields, true));
+        // The caller may leave while the line waits for room.
+        let waiting =
+            scopeguard::guard(fields, |fields| fields.iter().for_each(|fields| _ = self.append(fields, false)));
         async move {
-            let Some(fields) = fields else { return true };
-            let is_stored = self.is_stored(appended).await;
+            if waiting.is_some() {
+                self.wait_until(|buffer| buffer.lines.len() <= BEHIND_BYTES).await;
+            }
+            let Some(fields) = ScopeGuard::into_inner(waiting) else { return true };
+            let is_stored = match self.append(&fields, true) {
+                Some(sequence) => self.wait_until(|_| *self.written.borrow() >= sequence).await,
+                None => false,
+            };
             if !is_stored {
                 // The line may never reach the file, and some changes are acknowledged all the same.
                 tracing::warn!(
@@ -157,20 +166,25 @@ impl AuditLog {
         }
     }
 
-    /// Waits until the line with this sequence number is on disk, or the log fails.
-    async fn is_stored(&self, sequence: Option<u64>) -> bool {
-        let Some(sequence) = sequence else { return false };
-        let mut written = self.written.subscribe();
-        let settled = written.wait_for(|written| *written >= sequence || self.is_failing.load(Relaxed));
-        let is_late = tokio::time::timeout(STORE_TIMEOUT, settled).await.is_err();
-
-        // The lock keeps the writer from ending a failure before it is noted.
-        let _buffer = self.buffer.lock();
-        let is_stored = *self.written.borrow() >= sequence;
-        if is_late && !is_stored {
-            self.set_failing(Some(&"its disk does not answer"));
+    /// Waits until a condition holds, which the end of a write can bring about. Returns false if the log fails before.
+    async fn wait_until(&self, holds: impl Fn(&Buffer) -> bool) -> bool {
+        let (mut written, mut is_late) = (self.written.subscribe(), false);
+        loop {
+            {
+                // The lock keeps the writer from ending a failure before it is noted.
+                let buffer = self.buffer.lock();
+                if holds(&buffer) {
+                    return true;
+                }
+                if is_late && !written.has_changed().unwrap_or(false) {
+                    self.set_failing(Some(&"its disk does not answer"));
+                }
+                if self.is_failing.load(Relaxed) {
+                    return false;
+                }
+            }
+            is_late = tokio::time::timeout(STORE_TIMEOUT, written.changed()).await.is_err();
         }
-        is_stored
     }
 
     /// Records a call if the rules select it.
@@ -211,6 +225,7 @@ impl AuditLog {
         let mut buffer = self.buffer.lock();
         if buffer.lines.len() + fields.len() > BUFFER_BYTES_MAX {
             self.drop_line(&mut buffer);
+            self.set_failing(Some(&"the file does not take the lines as fast as they come"));
             return None;
         }
 
@@ -220,9 +235,6 @@ impl AuditLog {
         buffer.is_awaited |= is_awaited;
         self.count_dropped(&mut buffer);
         self.put_line(&mut buffer, &time, fields);
-        if buffer.lines.len() > BEHIND_BYTES {
-            self.set_failing(Some(&"the file does not take the lines as fast as they come"));
-        }
         Some(buffer.sequence)
     }
 
