@@ -46,6 +46,7 @@ fn main() -> ExitCode {
         }
         "etcdctl" => quorate_cli_ctl::main(arguments, Called::AsEtcd),
         quorate_cli_common::guard::NAME => quorate_cli_common::guard::main(),
+        quorate_cli_ctl::TEMPLATE_WORKER => quorate_cli_ctl::template_worker(),
         // etcdutl 3.5 has taken this command over from the v2 tool.
         "etcdutl" if arguments.first().is_some_and(|command| command == "backup") => {
             quorate_cli_ctl_v2::main(&arguments, Called::AsEtcd)

@@ -18,4 +18,5 @@ mod settings;
 mod tree;
 
 pub use action::admin::AdminClient;
+pub use action::render::template::worker::{NAME as TEMPLATE_WORKER, main as template_worker};
 pub use entry::{has_command, main, manual_pages};

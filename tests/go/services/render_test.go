@@ -450,6 +450,37 @@ func TestAnEmptyTemplateKeepsTheFile(t *testing.T) {
 	s.holds("out", "good")
 }
 
+func TestATemplateWithoutBoundsEndsInAnError(t *testing.T) {
+	const memory = "too much memory, or is nested too deeply"
+	repeated := func(step string) string {
+		return "{% set n = namespace(a='x') %}{% for _ in range(99999) %}" + step + "{% endfor %}{{ n.a }}"
+	}
+	var values strings.Builder
+	for number := range 40 {
+		fmt.Fprintf(&values, "{%% set v%d = keys.letter * 100000000 %%}", number)
+	}
+
+	s := newScene(t)
+	s.put("app/letter", "x")
+	for _, each := range [][2]string{
+		{values.String(), memory},
+		{repeated("{% set n.a = n.a ~ n.a %}"), memory},
+		{repeated("{% set n.a = [[[[n.a]]]] %}"), memory},
+		{"{{ keys.letter" + strings.Repeat(" | upper", 200_000) + " }}", memory},
+		{repeated(strings.Repeat("x", 1_400)), "more than 128 MiB"},
+	} {
+		s.write("t.j2", each[0])
+		s.run(1, each[1], "render", "app", "--template=t.j2", "--once")
+	}
+
+	// A lower limit of the caller stays, and spares this test the whole time.
+	s.write("t.j2", repeated("{% for _ in range(99999) %}{% for _ in range(99999) %}{% endfor %}{% endfor %}"))
+	endless := s.prepare("render", "app", "--template=t.j2", "--once")
+	endless.Args = append([]string{"bash", "-c", `ulimit -S -t 2; exec -a quorate "$0" "$@"`, endless.Path}, endless.Args[1:]...)
+	endless.Path = "/bin/bash"
+	endless.launch().endsWith(1, "takes too much time")
+}
+
 func TestAMountedFileIsOverwritten(t *testing.T) {
 	s := newScene(t)
 	mount := func(source, target string, flags uintptr) {

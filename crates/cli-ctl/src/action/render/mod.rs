@@ -10,7 +10,7 @@ mod mounts;
 mod permissions;
 mod preview;
 mod staging;
-mod template;
+pub(crate) mod template;
 
 use std::fs;
 use std::path::{Path, PathBuf};

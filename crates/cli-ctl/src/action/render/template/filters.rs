@@ -4,19 +4,14 @@ use std::sync::LazyLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use minijinja::value::{Rest, Serde, Value, ValueKind, ValueOrKwargs};
-use minijinja::{Environment, Error, State, filters};
+use minijinja::{Environment, Error, State};
 
-use super::limits::{FILTER_FUEL, FILTER_FUEL_WEIGHT, ITEM_FUEL, JSON_BYTE_FUEL};
 use super::values::{
     Binary, OperandUse, ensure_present, ensure_usable, invalid, number, parse_bool, with_json_literals,
 };
 
 /// The engine's own filters and tests.
-static BUILT_IN: LazyLock<Environment<'static>> = LazyLock::new(|| {
-    let mut environment = Environment::new();
-    environment.set_fuel(Some(FILTER_FUEL));
-    environment
-});
+static BUILT_IN: LazyLock<Environment<'static>> = LazyLock::new(Environment::new);
 
 /// The filters that would pass over a missing or binary value, or turn it into text.
 /// Those that only move the items of a list leave a missing item to a later `select` or `default`.
@@ -42,34 +37,18 @@ pub(super) fn add(environment: &mut Environment<'_>) {
     for (kind, name) in LENIENT_FILTERS.into_iter().flat_map(each_name) {
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
             let arguments = kind.prepare(state, values(arguments))?;
-            apply_built_in(state, name, &arguments)
+            apply_built_in(name, &arguments)
         });
     }
     for (count, name) in WRITING_FILTERS.into_iter().flat_map(each_name) {
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
             let arguments = OperandUse::Text.prepare(state, values(arguments))?;
-            write(state, name, count, &arguments)
+            write(name, count, &arguments)
         });
     }
     for name in ["sort", "min", "max"] {
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
             order(state, name, &values(arguments))
-        });
-    }
-    // These run in the rendering's own state, because they need its tests, its filters and its rule for missing values.
-    for (name, filter) in [
-        ("select", Value::from_function(filters::select)),
-        ("selectattr", Value::from_function(filters::selectattr)),
-        ("reject", Value::from_function(filters::reject)),
-        ("rejectattr", Value::from_function(filters::rejectattr)),
-        ("map", Value::from_function(filters::map)),
-        ("unique", Value::from_function(filters::unique)),
-    ] {
-        environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
-            let arguments = values(arguments);
-            let items = arguments.first().and_then(Value::len).unwrap_or(0);
-            state.consume_fuel(ITEM_FUEL.saturating_mul(items as u64))?;
-            filter.call(state, &arguments)
         });
     }
     for (kind, name) in TESTS.into_iter().flat_map(each_name) {
@@ -92,20 +71,16 @@ fn values(arguments: Rest<ValueOrKwargs>) -> Vec<Value> {
     arguments.0.into_iter().map(ValueOrKwargs::into_value).collect()
 }
 
-/// Runs one of the engine's own filters, and charges the rendering for its work.
-fn apply_built_in(state: &State<'_, '_>, name: &str, arguments: &[Value]) -> Result<Value, Error> {
-    let mut inner = BUILT_IN.empty_state();
-    let result = inner.apply_filter(name, arguments);
-    state.consume_fuel(inner.fuel_levels().map_or(0, |(consumed, _)| consumed * FILTER_FUEL_WEIGHT))?;
-    result
+fn apply_built_in(name: &str, arguments: &[Value]) -> Result<Value, Error> {
+    BUILT_IN.empty_state().apply_filter(name, arguments)
 }
 
 /// Runs a filter that writes its first `count` arguments as text.
-fn write(state: &State<'_, '_>, name: &str, count: usize, arguments: &[Value]) -> Result<Value, Error> {
+fn write(name: &str, count: usize, arguments: &[Value]) -> Result<Value, Error> {
     let (texts, options) = arguments.split_at(count.min(arguments.len()));
     let as_text: Vec<Value> = texts.iter().map(with_json_literals).chain(options.iter().cloned()).collect();
 
-    let apply = |arguments: &[Value]| apply_built_in(state, name, arguments);
+    let apply = |arguments: &[Value]| apply_built_in(name, arguments);
     if let Ok(written) = apply(&as_text) {
         return Ok(written);
     }
@@ -144,7 +119,7 @@ fn order(state: &mut State<'_, '_>, name: &str, arguments: &[Value]) -> Result<V
     }
 
     // This run also checks the options.
-    let as_texts = apply_built_in(state, name, arguments)?;
+    let as_texts = apply_built_in(name, arguments)?;
     let option = |name| options.last()?.get_attr(name).ok().filter(|value| !value.is_undefined());
     let is_set = |name| option(name).is_some_and(|value| value.is_true());
 
@@ -196,22 +171,19 @@ fn to_bool(state: &mut State<'_, '_>, value: Value) -> Result<bool, Error> {
 
 fn from_json(state: &mut State<'_, '_>, value: Value) -> Result<Value, Error> {
     let json = text(state, &value)?;
-    state.consume_fuel(JSON_BYTE_FUEL * json.len() as u64)?;
     let read = serde_json::from_str::<serde_json::Value>(&json);
     read.map(|value| Serde(value).into()).map_err(|error| invalid(format!("fromjson: {error}")))
 }
 
 fn to_base64(state: &mut State<'_, '_>, value: Value) -> Result<String, Error> {
-    let encoded = match value.downcast_object_ref() {
+    Ok(match value.downcast_object_ref() {
         Some(Binary { bytes, .. }) => BASE64_STANDARD.encode(bytes),
         None => BASE64_STANDARD.encode(text(state, &value)?),
-    };
-    state.consume_fuel(encoded.len() as u64).map(|()| encoded)
+    })
 }
 
 fn from_base64(state: &mut State<'_, '_>, value: Value) -> Result<String, Error> {
     let joined: String = text(state, &value)?.split_ascii_whitespace().collect();
-    state.consume_fuel(joined.len() as u64)?;
     let bytes = BASE64_STANDARD.decode(joined).map_err(|_| invalid("b64decode: the text is not base64"))?;
     String::from_utf8(bytes).map_err(|_| invalid("b64decode: the result is not UTF-8"))
 }

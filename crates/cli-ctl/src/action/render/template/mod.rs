@@ -4,24 +4,21 @@
 //! an error, so `filters` and `operators` put the rules of `values` in front of the engine's own.
 
 mod filters;
-mod limits;
 mod operators;
 mod values;
+pub(crate) mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Enumerator, Kwargs, Object, ObjectExt, Serde, Value, ValueKind};
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, context, escape_formatter};
+use minijinja::{AutoEscape, Environment, Error, UndefinedBehavior, context, escape_formatter};
 use quorate_dns::instance::{Instance, is_tag, label};
-use quorate_go_compat::user_file;
 
 use super::Keys;
-use super::staging::failed;
-use limits::{INSTANCE_FUEL, JSON_BYTE_FUEL, Written};
 use values::{ensure_usable, invalid, text_or_binary, with_json_literals};
+pub(super) use worker::{check, render};
 
 /// The map `keys`.
 #[derive(Debug)]
@@ -50,28 +47,12 @@ impl Object for KeyMap {
     }
 }
 
-/// Fails if a template cannot be read, or has an error of syntax.
-pub(super) fn check(path: &Path) -> Result<(), String> {
-    let source = read(path)?;
-    operators::check(&environment(Arc::default()), &path.to_string_lossy(), &source).map_err(|error| error.to_string())
+fn check_text(name: &str, source: &str) -> Result<(), String> {
+    environment().template_from_named_str(name, source).map(drop).map_err(|error| error.to_string())
 }
 
-/// Reads a template and renders it. `prefix` is the part that the keys lack.
-pub(super) fn render(path: &Path, prefix: &str, keys: &Keys<'_>) -> Result<String, String> {
-    render_text(&path.to_string_lossy(), &read(path)?, prefix, keys, limits::FUEL)
-}
-
-fn read(path: &Path) -> Result<String, String> {
-    let source = user_file::read(path).map_err(|error| failed("read", path, &error))?;
-
-    // Editors and `cp` empty a file before they write it.
-    if source.trim().is_empty() {
-        return Err(format!("the template {} is empty", path.display()));
-    }
-    Ok(source)
-}
-
-fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>, fuel: u64) -> Result<String, String> {
+fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Result<String, String> {
+    check_text(name, source)?;
     let entry = |name: &[u8], value: &[u8]| {
         let name = String::from_utf8_lossy(name).into_owned();
         let value = text_or_binary(&name, value);
@@ -82,18 +63,13 @@ fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>, fuel: u6
     let env = std::env::vars_os().map(|(name, value)| entry(name.as_encoded_bytes(), value.as_encoded_bytes()));
     let variables = context! { keys => Value::from_dyn_object(keys.clone()), env => Value::from_pairs(env) };
 
-    let written = Arc::<Written>::default();
-    let mut environment = environment(written.clone());
-    environment.set_fuel(Some(fuel));
+    let mut environment = environment();
     let (all, key_prefix) = (keys.clone(), prefix.to_owned());
-    environment.add_function("instances", move |state: &State<'_, '_>, service: &str, options: Kwargs| {
-        instances(state, &all.values, &key_prefix, service, &wanted_tags(&options)?)
+    environment.add_function("instances", move |service: &str, options: Kwargs| {
+        instances(&all.values, &key_prefix, service, &wanted_tags(&options)?)
     });
 
-    operators::render(environment, name, source, variables, written).map_err(|error| {
-        if error.kind() == ErrorKind::OutOfFuel {
-            return format!("{error}: the template takes too much memory or time");
-        }
+    operators::render(environment, name, source, variables).map_err(|error| {
         let missing = keys.last_missing.lock().unwrap_or_else(PoisonError::into_inner);
         match may_be_missing_key(&error) && !missing.is_empty() {
             true => format!("{error}; there is no key {:?}", format!("{prefix}{missing}")),
@@ -109,7 +85,7 @@ fn may_be_missing_key(error: &Error) -> bool {
     error.to_string().contains("undefined") && error.detail().is_none_or(may_be_key)
 }
 
-fn environment(written: Arc<Written>) -> Environment<'static> {
+fn environment() -> Environment<'static> {
     let mut environment = Environment::new();
     let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build();
     environment.set_syntax(syntax.expect("the default delimiters are valid"));
@@ -118,12 +94,9 @@ fn environment(written: Arc<Written>) -> Environment<'static> {
     // This makes an error name the value that is missing.
     environment.set_debug(true);
 
-    environment.set_formatter(move |out, state, value| {
-        limits::ensure_small(value)?;
+    environment.set_formatter(|out, state, value| {
         ensure_usable(state, value)?;
-        let value = with_json_literals(value);
-        written.add(value.as_str().map_or_else(|| value.to_string().len(), str::len))?;
-        escape_formatter(out, state, &value)
+        escape_formatter(out, state, &with_json_literals(value))
     });
 
     filters::add(&mut environment);
@@ -155,7 +128,6 @@ fn wanted_tags(options: &Kwargs) -> Result<Vec<String>, Error> {
 /// Returns the instances of a service in the order of their keys. Their names and addresses hold only letters that are
 /// safe in any configuration, since other programs chose them.
 fn instances(
-    state: &State<'_, '_>,
     keys: &BTreeMap<String, Value>,
     prefix: &str,
     service: &str,
@@ -172,8 +144,6 @@ fn instances(
     let below = keys
         .range(service_prefix.to_owned()..)
         .map_while(|(key, value)| Some((key.strip_prefix(service_prefix)?, value)));
-    let json_bytes = |value: &Value| value.as_str().map_or(0, str::len) as u64;
-    state.consume_fuel(below.clone().map(|(_, value)| INSTANCE_FUEL + JSON_BYTE_FUEL * json_bytes(value)).sum())?;
 
     let described = below.filter(|(name, _)| !name.is_empty()).filter_map(|(name, value)| {
         let Instance { host, port, metadata, tags, .. } = Instance::parse(value.as_str()?.as_bytes()).ok()?;
@@ -196,10 +166,6 @@ mod tests {
     use super::*;
 
     fn rendered(source: &str) -> Result<String, String> {
-        rendered_with(source, limits::FUEL)
-    }
-
-    fn rendered_with(source: &str, fuel: u64) -> Result<String, String> {
         let keys: [(&[u8], &[u8]); 10] = [
             (b"debug", b"false"),
             (b"nine", b"9"),
@@ -212,7 +178,7 @@ mod tests {
             (b"web2/C", br#"{"Addr":"10.0.0.4:80"}"#),
             (b"web2/c", br#"{"Addr":"10.0.0.3:80"}"#),
         ];
-        render_text("page.html", source, "app/", &keys, fuel)
+        render_text("page.html", source, "app/", &keys)
     }
 
     #[test]
@@ -282,79 +248,9 @@ mod tests {
     }
 
     #[test]
-    fn a_text_may_grow_in_a_long_loop() {
-        let source = "{% set n = namespace(a='x' * 1000000) %}{% for i in range(4000) %}{% set n.a = n.a ~ 'y' %}{% endfor %}\
-                      {{ n.a | length }}";
-        assert_eq!(rendered(source).as_deref(), Ok("1004000"));
-    }
-
-    /// The test has a thousandth of the real fuel.
-    #[test]
-    fn loops_macros_and_filters_pay_for_their_work() {
-        let rounds = |count: u32, step: &str| format!("{{% for _ in range({count}) %}}{step}{{% endfor %}}");
-        let doubling = "{% macro m(n) %}{% if n %}{{ m(n - 1) }}{{ m(n - 1) }}{% endif %}{% endmacro %}{{ m(15) }}";
-        let sorting = format!("{{% set all = range(1000) | list %}}{}", rounds(100, "{% set _ = all | sort %}"));
-        for source in [&rounds(200, &rounds(200, "")), doubling, &sorting] {
-            let error = rendered_with(source, limits::FUEL / 1_000).expect_err(source);
-            assert!(error.contains("too much memory or time"), "{error}");
-        }
-        assert_eq!(rendered_with(&rounds(100, &rounds(150, "")), limits::FUEL / 1_000).as_deref(), Ok(""));
-
-        let nested = "{% for x in [[1, 2], 3, 4, 5] recursive %}{% if x == 3 %}{% continue %}{% elif x == 5 %}{% break %}\
-                      {% elif x is number %}{{ x }}{% else %}{{ loop(x) }}{% endif %}{% endfor %}\
-                      {% for x in [] %}{% else %}!{% endfor %}{% for x in [6, 7] if x > 6 %}{{ x }}{% endfor %}";
-        assert_eq!(rendered(nested).as_deref(), Ok("124!7"));
-    }
-
-    /// The test has a ten-thousandth of the real fuel.
-    #[test]
-    fn filters_and_instances_pay_for_the_size_of_their_input() {
-        for step in [
-            "digits | fromjson",
-            "digits | b64encode",
-            "base64 | b64decode",
-            "all | select('none')",
-            "all | reject",
-            "all | selectattr('a')",
-            "all | rejectattr('a')",
-            "all | map(attribute='a')",
-            "all | unique",
-            "instances('app/web')",
-        ] {
-            let run = |rounds: u32| {
-                let source = format!(
-                    "{{% set digits = '0.' ~ '0' * 4000 %}}{{% set base64 = 'YWFh' * 1000 %}}\
-                     {{% set all = ([{{'a': 1}}] * 200) | list %}}\
-                     {{% for _ in range({rounds}) %}}{{% set _ = {step} %}}{{% endfor %}}"
-                );
-                rendered_with(&source, limits::FUEL / 10_000)
-            };
-            assert_eq!(run(20).as_deref(), Ok(""), "{step}");
-            assert!(run(200).expect_err(step).contains("too much memory or time"), "{step}");
-        }
-    }
-
-    #[test]
-    fn a_template_without_bounds_is_refused() {
-        let repeated =
-            |step: &str| format!("{{% set n = namespace(a='x') %}}{{% for _ in range(99999) %}}{step}{{% endfor %}}");
-        for (source, expected) in [
-            (repeated("{% set n.a = n.a ~ n.a %}"), "a value has more than 128 MiB"),
-            ("x".repeat((4 << 20) + 1), "the template has more than 4 MiB"),
-            (repeated("{% set n.a = [n.a] %}"), "nested more than 200 deep"),
-            (repeated(&"x".repeat(100_000)), "the output has more than 128 MiB"),
-            (repeated(&format!("{{{{ '{}' }}}}", "x".repeat(100_000))), "the output has more than 128 MiB"),
-            ("{{ 'a\nb' | indent(9000000000) }}".to_owned(), "too much memory"),
-            (format!("{{{{ 1{} }}}}", " + 1".repeat(100_000)), "more than 500 operators"),
-        ] {
-            let error = rendered(&source).map(|text| text.len()).expect_err(expected);
-            assert!(error.contains(expected), "{error:.300}");
-        }
-        assert_eq!(rendered(&format!("{{{{ [{}] | length }}}}", "[1 + 1],".repeat(1_000))).as_deref(), Ok("1000"));
-        assert_eq!(
-            rendered("{{ keys | length }} {{ keys | first }} {{ keys | list | last }}").as_deref(),
-            Ok("10 binary web2/c")
-        );
+    fn the_keys_are_a_map_in_their_order() {
+        let source = "{{ keys | length }} {{ keys | first }} {{ keys | list | last }}";
+        assert_eq!(rendered(source).as_deref(), Ok("10 binary web2/c"));
     }
 
     #[test]

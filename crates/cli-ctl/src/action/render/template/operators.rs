@@ -2,9 +2,7 @@
 //!
 //! The engine has no hook for operators: it orders every text after every number, and slices a missing value. So each
 //! operator's instruction is replaced by a jump to a trampoline, which passes the operands through a filter, runs the
-//! instruction, and jumps back. Trampolines also check the `limits`.
-
-use std::sync::Arc;
+//! instruction, and jumps back.
 
 use minijinja::machinery::{
     CodeGenerator, Instruction, Instructions, Token, eval, make_string_output, parse, tokenize,
@@ -12,43 +10,22 @@ use minijinja::machinery::{
 use minijinja::value::{Object, Rest, Value};
 use minijinja::{AutoEscape, Environment, Error, State};
 
-use super::limits::{ROUND_FUEL, Written, ensure_short, ensure_short_chains, ensure_short_source, ensure_small};
 use super::values::{OperandUse, invalid, number};
 
 /// The filter of the trampolines.
 const PREPARE: &str = "(operands)";
-/// The filters that check the result of an operator, a list or map that a literal has made, and the length of a written text.
-const CHECK_RESULT: &str = "(result)";
-const CHECK_LITERAL: &str = "(literal)";
-const COUNT: &str = "(count)";
-/// The filter that charges for a round of a loop or a call of a macro.
-const CHARGE: &str = "(round)";
 /// The number that keeps a filter out of the engine's cache.
 const UNCACHED: u8 = u8::MAX;
 
 impl Object for OperandUse {}
-
-/// Fails if a template has an error of syntax.
-pub(super) fn check(environment: &Environment<'_>, name: &str, source: &str) -> Result<(), Error> {
-    ensure_short_source(source)?;
-    let tokens: Vec<_> = tokenize(source, false, environment.syntax().clone()).map_while(Result::ok).collect();
-    ensure_short_chains(&tokens)?;
-    environment.template_from_named_str(name, source).map(drop)
-}
 
 pub(super) fn render(
     mut environment: Environment<'_>,
     name: &str,
     source: &str,
     variables: Value,
-    written: Arc<Written>,
 ) -> Result<String, Error> {
     environment.add_filter(PREPARE, prepare);
-    environment.add_filter(CHECK_RESULT, |value: Value| ensure_short(&value).map(|()| value));
-    environment.add_filter(CHECK_LITERAL, |value: Value| ensure_small(&value).map(|()| value));
-    environment.add_filter(COUNT, move |bytes: usize| written.add(bytes).map(|()| bytes));
-    environment.add_filter(CHARGE, |state: &State<'_, '_>| state.consume_fuel(ROUND_FUEL).map(|()| true));
-    check(&environment, name, source)?;
 
     let source = without_constant_texts(&environment, &with_marked_numerals(&environment, source)?)?;
     let mut generator = CodeGenerator::new(name, &source);
@@ -112,32 +89,13 @@ fn add_trampolines(instructions: &mut Instructions<'_>) {
 
     for at in 0..end {
         let operator = instructions.get(at).expect("it is before the end").clone();
-        let mut trampoline = Vec::new();
-        let apply = |filter, arguments| Instruction::ApplyFilter(filter, Some(arguments), UNCACHED);
-        if let Some((kind, operands)) = operand_use(&operator) {
-            let kind = Instruction::LoadConst(Value::from_object(kind));
-            trampoline.extend([kind, apply(PREPARE, operands + 1), Instruction::UnpackList(operands.into())]);
-        } else if let Instruction::EmitRaw(text) = &operator {
-            trampoline.extend([Instruction::LoadConst(text.len().into()), apply(COUNT, 1), Instruction::DiscardTop]);
-        } else if matches!(operator, Instruction::Iterate(_) | Instruction::Return) {
-            trampoline.extend([apply(CHARGE, 0), Instruction::DiscardTop]);
-        }
-
-        let check = match &operator {
-            Instruction::Add | Instruction::Mul | Instruction::StringConcat => Some(CHECK_RESULT),
-            // The check visits all that the literal holds. Only a namespace can carry a value into the next round of a loop.
-            Instruction::BuildList(Some(_)) | Instruction::BuildTuple(_) | Instruction::BuildMap(_)
-                if matches!(instructions.get(at + 2), Some(Instruction::SetAttr(_))) =>
-            {
-                Some(CHECK_LITERAL)
-            }
-            _ => None,
-        };
-        if trampoline.is_empty() && check.is_none() {
-            continue;
-        }
-        trampoline.push(operator);
-        trampoline.extend(check.map(|filter| apply(filter, 1)));
+        let Some((kind, operands)) = operand_use(&operator) else { continue };
+        let trampoline = [
+            Instruction::LoadConst(Value::from_object(kind)),
+            Instruction::ApplyFilter(PREPARE, Some(operands + 1), UNCACHED),
+            Instruction::UnpackList(operands.into()),
+            operator,
+        ];
 
         let line = instructions.get_line(at).and_then(|line| line.try_into().ok()).unwrap_or_default();
         let length = trampoline.len() as u32;
