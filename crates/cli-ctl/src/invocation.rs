@@ -40,6 +40,19 @@ impl Invocation {
         &self.values.words
     }
 
+    /// Fails if there are more than `count` positional arguments. Under its own name, etcdctl drops them without a word.
+    pub(crate) fn refuse_words_after(&self, count: usize, advice: &str) -> Result<(), Failure> {
+        self.refuse_extra(self.words(), count, advice)
+    }
+
+    /// The same for the words of another line than the command's.
+    pub(crate) fn refuse_extra(&self, words: &[String], count: usize, advice: &str) -> Result<(), Failure> {
+        match self.program == QUORATE_PROGRAM && words.len() > count {
+            true => Err(Failure::arguments(format!("too many arguments: {advice}"))),
+            false => Ok(()),
+        }
+    }
+
     /// Returns the positional arguments if there are exactly `N`, and otherwise fails with `usage_error`.
     pub(crate) fn exact_arguments<const N: usize>(&self, usage_error: &str) -> Result<[String; N], Failure> {
         self.words().to_vec().try_into().map_err(|_| Failure::arguments(usage_error))

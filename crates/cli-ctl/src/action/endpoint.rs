@@ -216,6 +216,7 @@ pub(crate) async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// `defrag`
 pub(crate) async fn defragment(mut invocation: Invocation) -> Result<(), Failure> {
+    invocation.refuse_words_after(0, "name the members in --endpoints, or use --cluster")?;
     if !invocation.values.text("data-dir").is_empty() {
         return quorate_cli_utl::defragment_directory(&invocation.values);
     }

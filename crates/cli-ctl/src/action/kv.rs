@@ -211,8 +211,11 @@ pub(crate) enum ValueSource {
     WordsOnly,
 }
 
+pub(super) const QUOTE_SPACES: &str = "put a key or value with spaces in quotes";
+
 /// `put`
 pub(crate) async fn put(mut invocation: Invocation) -> Result<(), Failure> {
+    invocation.refuse_words_after(2, QUOTE_SPACES)?;
     let request = put_request(&invocation.values, ValueSource::StandardInput)?;
     let (mut client, printer) = invocation.client().await?;
     let reply = client.call_with_timeout(request).await?;

@@ -12,6 +12,8 @@ use quorate_go_compat::flags::Values;
 use quorate_go_compat::word;
 use quorate_store::kv::range::prefix_end;
 
+const ONE_RANGE: &str = "a permission has one key or one range, and the first key of a range cannot be empty";
+
 /// `role add`
 pub(crate) async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     let [role] = invocation.exact_arguments("role add command requires role name as its argument")?;
@@ -55,6 +57,7 @@ pub(crate) async fn grant(mut invocation: Invocation) -> Result<(), Failure> {
         "READWRITE" => Type::Readwrite,
         _ => return Err(Failure::arguments(format!("invalid permission type: {kind}"))),
     };
+    invocation.refuse_words_after(if key.is_empty() { 3 } else { 4 }, ONE_RANGE)?;
     let (key, range_end) = range(&invocation.values, key, range_end.first())?;
     let permission = Permission { perm_type: allowed.into(), key: key.into(), range_end: range_end.into() };
     let role = role.clone();
@@ -69,6 +72,7 @@ pub(crate) async fn revoke(mut invocation: Invocation) -> Result<(), Failure> {
         let message = "role revoke-permission command requires role name and key [endkey] as its argument";
         return Err(Failure::arguments(message));
     };
+    invocation.refuse_words_after(if key.is_empty() { 2 } else { 3 }, ONE_RANGE)?;
     let (first, range_end) = range(&invocation.values, key, range_end.first())?;
     let what = match &range_end[..] {
         b"" => format!("key {key}"),

@@ -10,8 +10,7 @@ use quorate_proto::etcdserverpb::{self as pb, Compare, RequestOp};
 
 use super::kv::{self, ValueSource};
 use super::{comparison, line};
-use crate::invocation::{Action, Invocation};
-use quorate_cli_common::command_line::tree::Command;
+use crate::invocation::Invocation;
 use quorate_cli_common::command_line::usage;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::{Printable, write_out};
@@ -32,9 +31,9 @@ pub(crate) async fn txn(mut invocation: Invocation) -> Result<(), Failure> {
     prompt("compares:\n")?;
     let compare = read_part(&mut input, parse_condition)?;
     prompt("success requests (get, put, del):\n")?;
-    let success = read_part(&mut input, |line| parse_operation(invocation.etcdctl_root, line))?;
+    let success = read_part(&mut input, |line| parse_operation(&invocation, line))?;
     prompt("failure requests (get, put, del):\n")?;
-    let failure = read_part(&mut input, |line| parse_operation(invocation.etcdctl_root, line))?;
+    let failure = read_part(&mut input, |line| parse_operation(&invocation, line))?;
     drop(input);
     let reply = client.call(pb::TxnRequest { compare, success, failure }, None).await?;
     printer.print(Printable::Txn(&reply))
@@ -63,7 +62,8 @@ fn parse_condition(line: &str) -> Result<Compare, Failure> {
     comparison::parse(line).map_err(Failure::input)
 }
 
-fn parse_operation(root: &'static Command<Action>, line: &str) -> Result<RequestOp, Failure> {
+fn parse_operation(invocation: &Invocation, line: &str) -> Result<RequestOp, Failure> {
+    let root = invocation.etcdctl_root;
     let words = line::split(line).map_err(|error| Failure::input(error.to_string()))?;
     let [name, arguments @ ..] = words.as_slice() else { return Err(invalid(line)) };
     if arguments.is_empty() {
@@ -81,6 +81,7 @@ fn parse_operation(root: &'static Command<Action>, line: &str) -> Result<Request
         eprintln!("{usage}");
         invalid(line)
     })?;
+    invocation.refuse_extra(&values.words, 2, kv::QUOTE_SPACES)?;
     let request = match *operation {
         "get" => Request::RequestRange(kv::range_request(&values)?),
         "put" => Request::RequestPut(kv::put_request(&values, ValueSource::WordsOnly)?),
@@ -102,7 +103,11 @@ mod tests {
     use super::*;
 
     fn parse_operation(line: &str) -> Result<RequestOp, Failure> {
-        super::parse_operation(&crate::tree::ROOT, line)
+        let (root, values) = (&crate::tree::ROOT, Values::read(&[], &[]).unwrap());
+        super::parse_operation(
+            &Invocation { values, program: "etcdctl", root, etcdctl_root: root, is_long_running: false },
+            line,
+        )
     }
 
     #[test]
