@@ -54,9 +54,10 @@ fn are_equal(flag: &Flag, one: &str, other: &str) -> bool {
     if flag.kind == Kind::Bool { parse_bool(one) == parse_bool(other) } else { one == other }
 }
 
-/// The numbers in the sections about security only tune a protection that is there anyway.
+/// The numbers in the sections about security only tune a protection that is there anyway, and some flags there only lift one.
 fn protects(flag: &Flag) -> bool {
-    matches!(flag.section, Section::Security | Section::Auth) && flag.kind != Kind::Uint
+    let lifts = flag.name == "cors" || flag.name.contains("-skip-");
+    matches!(flag.section, Section::Security | Section::Auth) && flag.kind != Kind::Uint && !lifts
         || OTHER_PROTECTIONS.contains(&flag.name)
 }
 
@@ -168,9 +169,8 @@ fn meant_by(name: &str, is_key: bool, values: &Values) -> Option<&'static str> {
     }
 
     let is_near = |known: &str| osa_distance(name, known) <= known.len() / 10;
-    // Backup scripts share the member's environment, and have variables such as `ETCD_BACKUP`.
-    let is_short_for =
-        |known: &str| is_near(known) || known.starts_with(name) && (is_key && name.len() > 4 || name.contains('-'));
+    // Backup scripts share the member's environment, and have variables such as `ETCD_BACKUP_KEY`.
+    let is_short_for = |known: &str| is_near(known) || is_key && known.starts_with(name) && name.len() > 4;
     let protections = FLAGS.iter().filter(|flag| protects(flag)).map(|flag| (flag.name, flag.name)).chain(SECTIONS);
     let missing = protections.filter(|(_, flag)| !values.contains_key(flag)).map(|(known, _)| known);
     let near = missing.filter(|known| {
@@ -252,6 +252,8 @@ mod tests {
                 "peer-transport-security: {trusted-ca-file: a}\npeer-transport-security:",
                 "Merge the two",
             ),
+            ("--config-file=f", "peer-transport-security: {peer-client-cert-auth: true}", "unknown key in a section"),
+            ("--config-file=f", "enable-grpc-gatway: false", "Did you mean enable-grpc-gateway?"),
             ("ETCD_TRUSTED_CA=ca", "", "Did you mean trusted-ca-file?"),
             ("--config-file=f", "backup-key: k", "Did you mean quorate-backup-key-file?"),
             ("--config-file=f", "backup: {key-file: k}", "Did you mean quorate-backup-"),
@@ -276,6 +278,10 @@ mod tests {
         for (line, file) in [
             ("ETCD_QUORATE_SERVICE_HOST=h ETCD_QUORATE_PORT_2379_TCP=t ETCD_PORT=1 ETCD_VERSION=3", ""),
             ("ETCD_ENABLE_V3=true ETCD_BACKUP=true ETCD_BACKUP_DIR=d ETCD_CLIENT_CERT_AUHT= ETCD_CA_FILE=ca", ""),
+            ("ETCD_BACKUP_KEY=k", ""),
+            ("--config-file=f ETCD_CORS=* ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION=true", "name: a"),
+            ("--config-file=f", "peer-transport-security: {peer-client-cert-auth: false, ca-file: , crl: ''}"),
+            ("--config-file=f", "peer-ca-file:\npeer-cert-file: c\npeer-key-file: k\nclient-cert-auht: no"),
             ("--peer-cert-file=c --peer-trusted-ca-file=ca ETCD_PEER_CA_FILE=ca", ""),
             ("--config-file=f --name=b ETCD_AUTO_TLS=false ETCD_AUTH_TOKEN_TTL=5", "auth-token-ttl: 5\nx-notes: a"),
         ] {

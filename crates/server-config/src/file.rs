@@ -206,6 +206,8 @@ fn read_map(
                 _ if node.value().is_null() => {}
                 _ => return Err(wrong("expected keys and values")),
             }
+        } else if asks_for_nothing(&key, &node.value()) {
+            notes.push(Note::warning("ignored an unknown key in the configuration file, which sets nothing", key_path));
         } else if SECURITY_SECTIONS.contains(&path) {
             let known: Vec<&str> = NESTED.iter().filter_map(|(name, _)| name.strip_prefix(path)).collect();
             return Err(wrong(&format!(
@@ -219,6 +221,12 @@ fn read_map(
         }
     }
     Ok(())
+}
+
+/// Returns whether a key is empty or switched off, so that no protection is lost with it. Only an API is protected by being off.
+fn asks_for_nothing(key: &str, value: &Value) -> bool {
+    let is_off = *value == false || value.as_str().and_then(parse_yaml_bool) == Some(false);
+    value.is_null() || *value == "" || is_off && !key.starts_with("enable")
 }
 
 fn add(found: &mut Vec<Setting>, setting: Setting, notes: &mut Vec<Note>) -> Result<(), FileError> {
