@@ -4,7 +4,9 @@
 //! a bind mount may show another bare mount point. So the question is where the directory is stored: in the directory that a listed
 //! mount should cover, or elsewhere.
 
+use std::ffi::OsString;
 use std::fs;
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -46,8 +48,9 @@ fn lines(table: &str) -> impl Iterator<Item = Line> {
         // A directory is bound onto itself only to change its options.
         let is_same_storage = has(&["bind", "rbind"]) && unescape(source).starts_with(&point);
         let is_mount = !source.starts_with('#') && point.is_absolute() && !matches!(kind, "swap" | "ignore");
-        let is_automatic =
-            !has(&["noauto"]) || has(&["x-systemd.automount", "x-systemd.wanted-by", "x-systemd.required-by"]);
+        let is_automatic = !has(&["noauto"])
+            || has(&["x-systemd.automount", "x-systemd.wanted-by", "x-systemd.required-by"])
+            || options.split(',').any(|option| option == "comment=systemd.automount");
         (is_mount && !is_same_storage).then_some(Line { point, is_automatic })
     })
 }
@@ -80,9 +83,17 @@ impl Mounts {
     }
 }
 
-/// Both tables write white space and backslashes in octal.
+/// Both tables may write any byte in octal, as `\040`.
 fn unescape(field: &str) -> PathBuf {
-    field.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\").into()
+    let mut parts = field.split('\\');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        match part.split_at_checked(3).and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 8).ok()?, rest))) {
+            Some((byte, rest)) => bytes.extend([byte].into_iter().chain(rest.bytes())),
+            None => bytes.extend("\\".bytes().chain(part.bytes())),
+        }
+    }
+    OsString::from_vec(bytes).into()
 }
 
 #[cfg(test)]
@@ -93,13 +104,15 @@ mod tests {
     fn only_lines_that_mount_other_storage_count() {
         let table = "#nas:/old /mnt/old nfs defaults\n\nUUID=1 none swap sw\n/swapfile /swap swap sw\n/srv /srv/ none bind,nosuid\n\
                      /srv /mnt/bound none rw,bind\nnas:/b\t/mnt/backup/ nfs nofail 0 0\n  /dev/sdb /mnt/two\\040words ext4\n\
-                     /dev/sr0 /mnt auto noauto\nnas:/c /mnt/late nfs noauto,x-systemd.automount\n";
+                     /dev/sr0 /mnt auto noauto\nnas:/c /mnt/late nfs noauto,x-systemd.automount\n\
+                     nas:/d /mnt/\\050\\303\\244\\051\\9 nfs noauto,comment=systemd.automount\n";
         let expected = [
             ("/mnt/bound", true),
             ("/mnt/backup", true),
             ("/mnt/two words", true),
             ("/mnt", false),
             ("/mnt/late", true),
+            ("/mnt/(ä)\\9", true),
         ];
         assert_eq!(
             Vec::from_iter(lines(table).map(|line| (line.point, line.is_automatic))),

@@ -1,12 +1,13 @@
 //! The service manager that started this process, if one did.
 
 use quorate_go_compat::io_text;
-use sd_notify::NotifyState;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// Notifies systemd that this process is ready. A unit of `Type=notify`, such as Debian's for etcd, counts as started only
 /// then, and is otherwise killed after a timeout.
 pub fn notify_ready() {
-    match sd_notify::notify(&[NotifyState::Ready]) {
+    match notify("READY=1") {
         Ok(()) => tracing::info!("successfully notified init daemon"),
         Err(error) => tracing::error!(error = error.to_string(), "failed to notify systemd for readiness"),
     }
@@ -14,7 +15,17 @@ pub fn notify_ready() {
 
 /// Sets the line that `systemctl status` shows. The log has the same text, so a failure is no loss.
 pub fn notify_status(text: &str) {
-    let _ = sd_notify::notify(&[NotifyState::Status(&text.replace('\n', " "))]);
+    let _ = notify(&format!("STATUS={}", text.replace('\n', " ")));
+}
+
+/// Sends a line as sd_notify(3) describes. The crate `sd-notify` lacks the abstract addresses that containers get.
+fn notify(line: &str) -> std::io::Result<()> {
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match name.as_encoded_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name),
+        None => SocketAddr::from_pathname(&name),
+    };
+    UnixDatagram::unbound()?.send_to_addr(format!("{line}\n").as_bytes(), &address?).map(drop)
 }
 
 /// Formats an error with all its causes. Operating system errors are worded as in Go programs.

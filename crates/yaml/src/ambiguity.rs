@@ -21,10 +21,11 @@ pub(crate) fn check_characters(text: &str) -> Result<(), Error> {
 }
 
 /// Returns whether a text without quotes has `//` or `/*` where a comment can begin in JavaScript: at the start of a word, or
-/// behind a literal.
+/// behind a literal. A lone pattern of paths, such as `/**` or `/*.js`, is none.
 pub(crate) fn has_comment(text: &str) -> bool {
     text.split_whitespace().filter_map(|word| word.split_once('/')).any(|(before, after)| {
-        after.starts_with(['/', '*'])
+        let has_words = |rest: &str| rest.starts_with(char::is_alphanumeric) || text.contains(char::is_whitespace);
+        (after.starts_with('/') || after.strip_prefix('*').is_some_and(has_words))
             && (matches!(before, "" | "true" | "false" | "null") || before.parse::<f64>().is_ok())
     })
 }

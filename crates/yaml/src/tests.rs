@@ -82,6 +82,8 @@ fn a_refusal_names_its_line_and_its_cause() {
         ("{a: 1,\nb: 2// seconds\n}", "line 2: YAML has no comments with //"),
         ("a: {b: 1, /*one, two*/ c: 1}", "line 1: YAML has no comments with //"),
         ("a: [\n  \"b\", //main\n]", "line 2: YAML has no comments with //"),
+        ("a: [/**, /*, /*.js, /**/a, /a/*]", ""),
+        ("a: [1, /** two */ 2]", "line 1: YAML has no comments with //"),
         ("a: 1\n/* moved */ b: 1", "line 2: YAML has no comments with //"),
         ("a: [http://b/c, text/*, /var/*.log, '/*']\n/*: d // e", ""),
         ("{a: 1,\nb:2}", "line 2: a key needs a space"),
