@@ -202,6 +202,7 @@ impl ApiState {
             member_id: identity.member_id,
             revision,
             raft_term: self.handle.reader().applied_term(),
+            leader_id: if quorate_net::version::reports_next() { self.handle.status().leader } else { 0 },
         }
     }
 

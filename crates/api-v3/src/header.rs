@@ -68,8 +68,14 @@ mod tests {
     fn the_header_is_what_the_generated_code_writes() {
         for header in [
             ResponseHeader::default(),
-            ResponseHeader { cluster_id: u64::MAX, member_id: u64::MAX, revision: -1, raft_term: u64::MAX },
-            ResponseHeader { cluster_id: 0, member_id: 127, revision: 128, raft_term: 2 },
+            ResponseHeader {
+                cluster_id: u64::MAX,
+                member_id: u64::MAX,
+                revision: -1,
+                raft_term: u64::MAX,
+                leader_id: 0,
+            },
+            ResponseHeader { cluster_id: 0, member_id: 127, revision: 128, raft_term: 2, leader_id: 0 },
         ] {
             let bytes = header_only(&header);
             assert_eq!(bytes, framed(&PutResponse { header: Some(header), prev_kv: None }));

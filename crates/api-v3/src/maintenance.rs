@@ -177,7 +177,8 @@ pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Resul
     call.api().metrics.counts.defragment_seconds.observe(took.as_secs_f64());
     let bytes = call.reader().stats().disk_bytes;
     tracing::info!(took = duration_text(took), "current-db-size-bytes" = bytes, "finished defragment");
-    Ok(framed(&DefragmentResponse::default()))
+    let header = quorate_net::version::reports_next().then(|| call.header(call.reader().revision()));
+    Ok(framed(&DefragmentResponse { header }))
 }
 
 /// Hashes the history on a blocking thread, because this reads all of it.

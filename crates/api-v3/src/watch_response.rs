@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_response_is_what_the_generated_code_writes() {
-        let header = ResponseHeader { cluster_id: 1 << 63, member_id: 5, revision: 1_000, raft_term: 3 };
+        let header = ResponseHeader { cluster_id: 1 << 63, member_id: 5, revision: 1_000, raft_term: 3, leader_id: 0 };
         let events = [event(0), event(300), event(70_000)];
         let encoded: Vec<Bytes> = events.iter().map(|event| event.encode_to_vec().into()).collect();
         for (watch_id, flag, reason, compact_revision, count) in [

@@ -333,7 +333,8 @@ mod tests {
 
     #[test]
     fn kinds_are_printed_as_protojson_prints_them() {
-        let header = Some(ResponseHeader { cluster_id: u64::MAX, member_id: 1, revision: -1, raft_term: 0 });
+        let header =
+            Some(ResponseHeader { cluster_id: u64::MAX, member_id: 1, revision: -1, raft_term: 0, leader_id: 0 });
         let kv = KeyValue { key: "a".into(), create_revision: 2, value: vec![0xff, 0xfe].into(), ..Default::default() };
         let range = RangeResponse { header, kvs: vec![kv.clone(), KeyValue::default()], more: true, count: 2 };
         check(

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The etcd release whose behaviour this server matches.
 pub const ETCD: &str = "3.7.5";
-/// The release after it. It has the same API and data, so a member differs only in the version that it reports.
+/// The release after it. It has the same data, and its API only adds to the headers of responses.
 const ETCD_NEXT: &str = "3.8.0";
 
 /// The version with which a cluster begins: every member speaks it.
@@ -17,9 +17,13 @@ pub fn report_next() {
     REPORTS_NEXT.store(true, Relaxed);
 }
 
+pub fn reports_next() -> bool {
+    REPORTS_NEXT.load(Relaxed)
+}
+
 /// The etcd release that this member reports to clients and peers.
 pub fn reported() -> &'static str {
-    if REPORTS_NEXT.load(Relaxed) { ETCD_NEXT } else { ETCD }
+    if reports_next() { ETCD_NEXT } else { ETCD }
 }
 
 /// Quorate's own version.

@@ -39,7 +39,7 @@ const ALL_ALPHA: usize = 0;
 const ALL_BETA: usize = 1;
 
 /// All gates, sorted by name. The first two set every gate of their stage that the flag does not name.
-pub(super) const FEATURE_GATES: [FeatureGate; 11] = [
+pub(super) const FEATURE_GATES: [FeatureGate; 12] = [
     gate("AllAlpha", Stage::Alpha, false),
     gate("AllBeta", Stage::Beta, false),
     gate("CompactHashCheck", Stage::Alpha, false),
@@ -47,6 +47,7 @@ pub(super) const FEATURE_GATES: [FeatureGate; 11] = [
     gate("InitialCorruptCheck", Stage::Alpha, false),
     gate("LeaseCheckpoint", Stage::Alpha, false),
     gate("LeaseCheckpointPersist", Stage::Alpha, false),
+    gate("NonBlockingDefrag", Stage::Beta, true),
     gate("PriorityRequest", Stage::Alpha, false),
     gate("SetMemberLocalAddr", Stage::Alpha, false),
     gate("StopGRPCServiceOnDefrag", Stage::Alpha, false),

@@ -233,7 +233,8 @@ func TestFlagsOfEveryKind(t *testing.T) {
 		Do(s, s.KV.Txn, succeed(ops...))
 		_, _, text := ask(t, s, "GET", "/metrics", "")
 		for scanner := bufio.NewScanner(strings.NewReader(text)); scanner.Scan(); {
-			if strings.HasPrefix(scanner.Text(), "etcd_server_feature_enabled{") {
+			// NonBlockingDefrag is a gate of etcd 3.8.
+			if strings.HasPrefix(scanner.Text(), "etcd_server_feature_enabled{") && !strings.Contains(scanner.Text(), "NonBlockingDefrag") {
 				s.Note("gate", scanner.Text())
 			}
 		}

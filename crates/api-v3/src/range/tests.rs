@@ -65,7 +65,7 @@ impl Records for InMemory {
 }
 
 fn header() -> ResponseHeader {
-    ResponseHeader { cluster_id: 1 << 60, member_id: 77, revision: 300, raft_term: 2 }
+    ResponseHeader { cluster_id: 1 << 60, member_id: 77, revision: 300, raft_term: 2, leader_id: 0 }
 }
 
 fn response(records: Vec<KeyValue>, tail: Tail) -> RangeResponse {

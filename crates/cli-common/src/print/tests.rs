@@ -6,8 +6,13 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 
 use super::*;
 
-const HEADER: pb::ResponseHeader =
-    pb::ResponseHeader { cluster_id: 238453183653593855, member_id: 14578408409545168728, revision: 4, raft_term: 2 };
+const HEADER: pb::ResponseHeader = pb::ResponseHeader {
+    cluster_id: 238453183653593855,
+    member_id: 14578408409545168728,
+    revision: 4,
+    raft_term: 2,
+    leader_id: 0,
+};
 const JSON_HEADER: &str =
     r#""header":{"cluster_id":238453183653593855,"member_id":14578408409545168728,"revision":4,"raft_term":2}"#;
 const LIST_HEADER: &str =

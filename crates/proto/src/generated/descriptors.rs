@@ -66,6 +66,7 @@ FieldDescriptor { number: 1, name: "cluster_id", json_name: "clusterId", kind: F
 FieldDescriptor { number: 2, name: "member_id", json_name: "memberId", kind: FieldKind::Uint64, repeated: false, oneof: None },
 FieldDescriptor { number: 3, name: "revision", json_name: "revision", kind: FieldKind::Int64, repeated: false, oneof: None },
 FieldDescriptor { number: 4, name: "raft_term", json_name: "raftTerm", kind: FieldKind::Uint64, repeated: false, oneof: None },
+FieldDescriptor { number: 5, name: "leader_id", json_name: "leaderId", kind: FieldKind::Uint64, repeated: false, oneof: None },
 ] };
 impl Described for crate::etcdserverpb::ResponseHeader { const DESCRIPTOR: &MessageDescriptor = &ETCDSERVERPB_RESPONSEHEADER; }
 /// `etcdserverpb.RangeRequest.SortOrder`.
