@@ -133,16 +133,8 @@ func record(t *testing.T, binary, name string) {
 	writeOld(t, c)
 	saveSnapshot(t, c.Members[0], name+".db.gz")
 	// The backup is stopped, so that the recorded members do not write to its path.
-	for _, step := range [][2]string{{"status", "Everything is uploaded"}, {"stop", "stopped"}} {
-		Eventually(t, ReadyLimit, "backup "+step[0], func() error {
-			command := exec.Command(binary, "ctl", "--endpoints", c.Members[0].ClientURL, "backup", step[0])
-			command.Args[0] = "quorate"
-			if text, _ := command.CombinedOutput(); !strings.Contains(string(text), step[1]) {
-				return Wanted("%s", text)
-			}
-			return nil
-		})
-	}
+	awaitCommand(t, c.Members[0], "Everything is uploaded", "backup", "status")
+	awaitCommand(t, c.Members[0], "stopped", "backup", "stop")
 	for _, s := range c.Members {
 		s.Kill()
 	}
