@@ -13,8 +13,19 @@ use crate::rust_clients::kept_client_builds;
 use crate::test_bin::test_bin;
 
 /// One file of cases per client, each a process of its own: the clients' generated messages share their names.
-const PYTHON_SUITES: [&str; 10] =
-    ["etcd3", "etcd3gw", "aetcd", "python_etcd", "patroni", OLDER_PATRONI, "postgres", "tooz", "deploy", "recipes"];
+const PYTHON_SUITES: [&str; 11] = [
+    "etcd3",
+    "etcd3gw",
+    "aetcd",
+    "python_etcd",
+    "patroni",
+    OLDER_PATRONI,
+    "postgres",
+    "tooz",
+    "deploy",
+    "recipes",
+    "web_clients",
+];
 
 /// The suite whose Patroni is installed apart, and found first.
 const OLDER_PATRONI: &str = "older_patroni";

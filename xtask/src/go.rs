@@ -43,6 +43,7 @@ const SLOW_TESTS: [(&str, &[&str]); 7] = [
     (
         "dashboard",
         &[
+            "TestAReboundPageInFirefoxCannotPassForAnotherProgram",
             "TestATour",
             "TestATwinOfSeveralMembers",
             "TestAWatchLeavesAMemberThatHangsBehindALoadBalancer",

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -247,6 +248,53 @@ func TestAnAuditLogThatFailsDropsOrRefuses(t *testing.T) {
 			d.run("put last v")
 			inSequence(t, audited(t, folder+"/audit.log", `"event":"dropped","lines":\d+`, `"key":"last"`))
 		})
+	}
+}
+
+func TestAMemberWhoseAuditLogFailsLeavesItsClientsToTheOthers(t *testing.T) {
+	t.Parallel()
+	folders := t.TempDir()
+	c := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) {
+		Must(t, os.Mkdir(filepath.Join(folders, s.Name), 0o700))
+		s.AddFlags("--quorate-audit-log=" + filepath.Join(folders, s.Name, "audit.log"))
+	})
+	client := Client(t, c.Members...)
+	fail := func(s *Server) {
+		Must(t, os.Rename(filepath.Join(folders, s.Name), filepath.Join(folders, s.Name+".away")))
+		if _, err := Client(t, s).Put(within(t, ReadyLimit), "k", "v"); err == nil {
+			t.Fatalf("%s acknowledges a write without its line", s.Name)
+		}
+	}
+
+	fail(c.Members[0])
+	c.Members[0].AwaitLog("this member withdraws from its clients, so that they use the other members")
+	Eventually(t, ReadyLimit, "a client that has left", func() error { return writeLong(client, 3) })
+	Must(t, writeLong(client, 30))
+
+	// If no member is sound, an operator must still get in.
+	fail(c.Members[1])
+	fail(c.Members[2])
+	c.Members[0].AwaitLog("this member accepts clients again")
+	_, err := Client(t, c.Members[0]).Get(within(t, ReadyLimit), "k")
+	Must(t, err)
+}
+
+func TestABurstOfLinesWaitsForTheAuditLog(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "audit.log")
+	d := single(t, "--quorate-audit-log="+path)
+	client := connect(t, d.server, "", "127.0.0.2")
+	var writers sync.WaitGroup
+	for range 300 {
+		writers.Go(func() {
+			if err := writeLong(client, 2); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	writers.Wait()
+	text := audited(t, path)
+	if lines := strings.Count(text, `"method":"Txn"`); lines != 600 || strings.Contains(d.server.LogText(), "cannot write the audit log") {
+		t.Errorf("%d lines, and the member says:\n%s", lines, d.server.LogText())
 	}
 }
 

@@ -111,7 +111,7 @@ func TestARateLimitLeavesNginxItsConnections(t *testing.T) {
 }
 
 // nginx admits one trial request to a failed server every two seconds here. If streams took the trials, the watchers would need
-// minutes. The second server is never up; nginx counts no failures of a single one.
+// minutes. The second server is never up; nginx counts no failures of a single one. HAProxy hides its name.
 func TestWatchersReturnThroughNginxAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
@@ -121,7 +121,7 @@ func TestWatchersReturnThroughNginxAfterAnOutage(t *testing.T) {
 	config := strings.NewReplacer("{dir}", dir, "{front}", front.Endpoint(), "{member}", "members", "server {", upstream).Replace(nginxConfig)
 	Must(t, os.WriteFile(filepath.Join(dir, "config"), []byte(config), 0o600))
 	Beside(t, "nginx", "-c", filepath.Join(dir, "config"))
-	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{front})
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{behind(t, "haproxy", front)})
 	users(t, member)
 	ctx, cancel := context.WithTimeout(t.Context(), ReadyLimit)
 	defer cancel()

@@ -40,6 +40,7 @@ http {
 	timeout server 50s
 listen etcd
 	bind {front} proto h2
+	http-response del-header server
 	server member {member} proto h2
 `
 )

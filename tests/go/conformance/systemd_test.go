@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"net"
 	"syscall"
 	"testing"
 
@@ -18,6 +19,16 @@ func TestServiceManagersAreTold(t *testing.T) {
 		AwaitNotified(t, socket)
 		cluster.Members[0].Kill()
 	}
+}
+
+func TestServiceManagersAreToldAtAnAbstractAddress(t *testing.T) {
+	t.Parallel()
+	name := "@" + Address(t)
+	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})
+	Must(t, err)
+	defer socket.Close()
+	StartClusterOf(t, Programs(t).Server, 1, func(s *Server) { s.Environment = []string{"NOTIFY_SOCKET=" + name} })
+	AwaitNotified(t, socket)
 }
 
 // A member has started when it serves clients, even without a leader. Its service manager would otherwise end the last running

@@ -38,6 +38,7 @@ func openInFirefox(t *testing.T, address string) *page {
 	home, preferences := t.TempDir(), ""
 	for name, value := range (object{"proxy.type": 1, "proxy.http": "127.0.0.1", "proxy.http_port": port, "proxy.ssl": "127.0.0.1",
 		"proxy.ssl_port": port, "proxy.failover_direct": false, "proxy.allow_bypass": false, "dns.disabled": true,
+		"dns.localDomains": "rebound.example", "proxy.no_proxies_on": "rebound.example",
 		"connectivity-service.enabled": false, "captive-portal-service.enabled": false}) {
 		preferences += fmt.Sprintf("user_pref(\"network.%s\", %#v);\n", name, value)
 	}

@@ -67,3 +67,22 @@ func TestOnlyPermittedPagesUseAMember(t *testing.T) {
 		try(relay.URL+"/version", relay.URL, true)
 	}
 }
+
+// In Firefox, a page can send the user agent and the language of Node.
+func TestAReboundPageInFirefoxCannotPassForAnotherProgram(t *testing.T) {
+	s := Single(t, Programs(t).Server)
+	_, err := http.PostForm(s.ClientURL+"/v2/keys/k", map[string][]string{"value": {"value"}})
+	Must(t, err)
+	relay := newDoor(t, httptest.NewServer)
+	relay.leadTo(s)
+
+	for name, expected := range map[string]string{"127.0.0.1": "status 200", "rebound.example": "failed"} {
+		p := openInFirefox(t, strings.Replace(relay.URL, "127.0.0.1", name, 1)+"/version")
+		evaluate[bool](p, `fetch("/v2/keys/k", { headers: { "User-Agent": "node", "Accept-Language": "*" } })
+			.then(reply => "status " + reply.status, () => "failed").then(outcome => window.outcome = outcome), true`)
+		p.awaitTrue("Boolean(window.outcome)")
+		if outcome := evaluate[string](p, "outcome"); outcome != expected {
+			t.Errorf("at %s: %s", name, outcome)
+		}
+	}
+}
