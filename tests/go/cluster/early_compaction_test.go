@@ -118,7 +118,8 @@ func TestALeaderEndsTheAlarmOfAMemberWithoutARetention(t *testing.T) {
 		t.Fatalf("the rewrites end with %v", err)
 	}
 	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, c.Members[1]) })
-	PutKey(t, c.Members[1], "new", strings.Repeat("n", 500))
+	_, err := Client(t, c.Members[1]).Put(within(t), "new", strings.Repeat("n", 500))
+	Must(t, err)
 }
 
 func TestAMemberWithASmallerQuotaCompactsForItsWrites(t *testing.T) {
@@ -137,7 +138,8 @@ func TestAMemberFarAboveItsQuotaCompactsForAWrite(t *testing.T) {
 	for range 2 {
 		Must(t, rewrite(t, Client(t, c.Members[0]), "busy"))
 	}
-	PutKey(t, c.Members[1], "new", strings.Repeat("n", 500))
+	_, err := Client(t, c.Members[1]).Put(within(t), "new", strings.Repeat("n", 500))
+	Must(t, err)
 }
 
 func TestTheHistoryStaysIfTheCurrentDataFillsAMembersQuota(t *testing.T) {
