@@ -84,7 +84,7 @@ pub(crate) async fn allow(mut invocation: Invocation) -> Result<(), Failure> {
         Some(reply) => printer.print_with_text(&reply, &format!("May join without data: {}\n", names.join(", "))),
         None => printer.print_with_text(
             &MemberAllowResponse::default(),
-            "Nothing was changed: the cluster remembers names once all members run Quorate 0.8 or later\n",
+            "Nothing was changed: this server does not remember the names of members\n",
         ),
     }
 }
@@ -96,7 +96,7 @@ pub(super) async fn allow_names(
 ) -> Result<Option<MemberAllowResponse>, Failure> {
     match client.call_with_timeout(MemberAllowRequest { names }).await {
         Ok(reply) => Ok(Some(reply)),
-        Err(error) if server_error::is_unknown_method(&error) || server_error::is_level_too_low(&error) => Ok(None),
+        Err(error) if server_error::is_unknown_method(&error) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

@@ -49,11 +49,6 @@ pub(super) fn is_unknown_method(error: &CallError) -> bool {
     error.code == Code::Unimplemented && error.message.starts_with("unknown ")
 }
 
-/// Returns whether a member with an earlier release keeps the cluster from using the call.
-pub(super) fn is_level_too_low(error: &CallError) -> bool {
-    error.code == Code::FailedPrecondition && error.message.starts_with("quorate: all members must run")
-}
-
 pub(super) fn is_existing_lease(error: &CallError) -> bool {
     error.message == "etcdserver: lease already exists"
 }

@@ -601,7 +601,7 @@ pub struct UsageResponse {
     /// The number of entries that were left out.
     #[prost(uint64, tag = "4")]
     pub omitted: u64,
-    /// Copies of the request's fields. Release 0.7 ignores those, and leaves these unset.
+    /// Copies of the request's fields, which the tools of release 0.8 check.
     #[prost(bool, tag = "5")]
     pub keys: bool,
     #[prost(enumeration = "usage_request::Order", tag = "6")]

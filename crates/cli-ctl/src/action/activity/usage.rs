@@ -27,11 +27,6 @@ pub(crate) async fn du(mut invocation: Invocation) -> Result<(), Failure> {
     let (mut client, format) = connect(&mut invocation).await?;
     let request = UsageRequest { prefix: prefix.into(), keys, order: order as i32 };
     let reply = client.call_with_timeout(request).await.map_err(explain_unknown_method)?;
-    if (reply.keys, reply.order()) != (keys, order) {
-        return Err(Failure::failed(
-            "--keys and --sort need Quorate 0.8 or later: name an upgraded member in --endpoints",
-        ));
-    }
 
     let (total, entries) =
         (reply.total.unwrap_or_default(), &reply.entries[..reply.entries.len().min(rows_max(&invocation, format))]);

@@ -9,7 +9,6 @@
 //! frames: kind u8 | payload length u32 | crc32c u32 (of kind, length and payload) | payload
 //!   1 checkpoint, a chunk of its encoding     2 segment: id u32 | length u64 | sealed u8
 //!   3 data, a chunk of the segment            4 end: crc32c u32 of all bytes of the stream before this frame
-//!   6 footer: the one that belongs to the records before it. Only release 0.7.0 sends this frame
 //!   7 shared: digest of the checkpoint's next segment, 16 bytes, in place of a segment in the [`super::ReceiverInventory`]
 //!   8 compressed: length u64 of the file. It follows a segment frame, and the data after it are the file's bytes
 //! ```
@@ -46,7 +45,6 @@ const KIND_CHECKPOINT: u8 = 1;
 const KIND_SEGMENT: u8 = 2;
 const KIND_DATA: u8 = 3;
 const KIND_END: u8 = 4;
-const KIND_FOOTER: u8 = 6;
 const KIND_SHARED: u8 = 7;
 const KIND_COMPRESSED: u8 = 8;
 

@@ -500,43 +500,6 @@ fn with_damaged_data(stream: &[u8], mut position: usize) -> Option<Vec<u8>> {
     was_changed.then_some(damaged)
 }
 
-/// Release 0.7.0 writes version 2 below feature level 5, and sends no footers to a member that has any of its segments.
-#[test]
-fn footers_that_the_sender_leaves_out_are_rebuilt() {
-    let (fixture, receiver) = (Fixture::new(2), Fixture::new(3));
-    let (data, end, footer) = (3, 4, 6);
-    let push = |stream: &mut Vec<u8>, kind: u8, payload: &[u8]| {
-        let head = [&[kind][..], &(payload.len() as u32).to_le_bytes()].concat();
-        let checksum = crc32c::crc32c_append(crc32c::crc32c(&head), payload);
-        stream.extend([&head[..], &checksum.to_le_bytes(), payload].concat());
-    };
-    let mut stream = [&b"QSNP"[..], &2_u32.to_le_bytes(), &[0; 8]].concat();
-    stream.extend(crc32c::crc32c(&stream).to_le_bytes());
-
-    let (whole, view) = (fixture.stream(), fixture.log.view());
-    let mut sealed = view.ordered().iter().filter(|segment| segment.reference().sealed);
-    let mut rest = &whole[stream.len()..];
-    while rest[0] != end {
-        let length = u32::from_le_bytes(rest[1..5].try_into().unwrap()) as usize;
-        let (payload, behind) = rest[9..].split_at(length);
-        if rest[0] == data
-            && let Some(segment) = sealed.next()
-        {
-            push(&mut stream, data, &payload[..segment.records_end() as usize]);
-            push(&mut stream, footer, &[]);
-        } else {
-            push(&mut stream, rest[0], payload);
-        }
-        rest = behind;
-    }
-    let checksum = crc32c::crc32c(&stream);
-    push(&mut stream, end, &checksum.to_le_bytes());
-
-    let received = receive(&receiver.store_dir, &stream).unwrap();
-    assert!(stream.len() < whole.len());
-    assert_eq!(records_of(&receiver.disk, &received.directory, &received.checkpoint), fixture.records());
-}
-
 #[test]
 fn a_snapshot_of_broken_segments_is_refused() {
     let (fixture, receiver) = (Fixture::new(2), Fixture::new(3));

@@ -57,7 +57,7 @@ pub(crate) use record::{Reader, decode, key_fields, value_range};
 pub(crate) use records::{Found, Scanned};
 pub(crate) use salvage::{CorruptRecord, Salvaged, salvage};
 pub(crate) use scan::{
-    RecordCheck, check_segment, complete_segment, has_corrupt_ends, has_only_corrupt_footer, is_complete,
-    repair_derived_parts, verify_segment,
+    RecordCheck, check_segment, has_corrupt_ends, has_only_corrupt_footer, is_complete, repair_derived_parts,
+    verify_segment,
 };
 pub(crate) use segment::{Segment, StoredFile, segment_path};

@@ -63,13 +63,6 @@ pub(crate) fn check_segment(segment: &Arc<Segment>, reference: &SegmentRef) -> R
     Ok(())
 }
 
-/// Completes a sealed segment whose file ends with its last record: verifies the records, then writes and syncs their
-/// footer.
-pub(crate) fn complete_segment(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> Result<(), DiskError> {
-    let segment = Segment::open(disk, directory, reference.id, reference.length)?;
-    rebuild_footer(&segment, reference).map(drop)
-}
-
 /// Returns whether a sealed segment's file has the expected length and an intact footer. This is sufficient for a log
 /// to open with the segment. The records are not verified.
 pub(crate) fn is_complete(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> bool {

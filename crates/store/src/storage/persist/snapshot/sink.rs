@@ -2,8 +2,8 @@
 
 use super::{
     COMPRESSED_PAYLOAD_BYTES, END_PAYLOAD_BYTES, FRAME_HEAD_BYTES, KIND_CHECKPOINT, KIND_COMPRESSED, KIND_DATA,
-    KIND_END, KIND_FOOTER, KIND_SEGMENT, KIND_SHARED, MAGIC, PAYLOAD_BYTES_MAX, PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES,
-    STREAM, STREAM_VERSION, checksum_of,
+    KIND_END, KIND_SEGMENT, KIND_SHARED, MAGIC, PAYLOAD_BYTES_MAX, PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES, STREAM,
+    STREAM_VERSION, checksum_of,
 };
 use crate::error::DiskError;
 use crate::kv::encode::{u32_at, u64_at};
@@ -13,8 +13,7 @@ use crate::storage::loading::Loading;
 use crate::storage::persist::generations::replace_checkpoint;
 use crate::storage::persist::inventory::{Destination, LocalInventory};
 use crate::storage::revlog::{
-    COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, SegmentSet, complete_segment, encode_header_of, segment_path,
-    verify_segment,
+    COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, SegmentSet, encode_header_of, segment_path, verify_segment,
 };
 use parking_lot::Mutex;
 use quorate_proto::quoratepb::{Checkpoint, SegmentRef};
@@ -254,7 +253,6 @@ impl SnapshotSink {
             KIND_SEGMENT if payload.len() == SEGMENT_PAYLOAD_BYTES => self.on_segment(payload),
             KIND_DATA if !payload.is_empty() => self.on_data(payload),
             KIND_END if payload.len() == END_PAYLOAD_BYTES => self.on_end(payload),
-            KIND_FOOTER if payload.is_empty() => self.on_footer(),
             KIND_SHARED => self.on_shared(payload),
             KIND_COMPRESSED if payload.len() == COMPRESSED_PAYLOAD_BYTES => self.on_compressed(u64_at(payload, 0)),
             kind => self.corrupt(format!("a frame of kind {kind} and {} bytes", payload.len())),
@@ -360,7 +358,7 @@ impl SnapshotSink {
             && let State::Segments { writing, .. } = &mut self.state
             && let Some(whole) = writing.take()
         {
-            self.keep_arrived(*whole, true)?;
+            self.keep_arrived(*whole)?;
         }
         Ok(())
     }
@@ -385,25 +383,13 @@ impl SnapshotSink {
         Ok(())
     }
 
-    /// Ends a sealed segment whose footer the sender left out, as release 0.7.0 does. The footer is rebuilt from the records.
-    fn on_footer(&mut self) -> Result<(), DiskError> {
-        let State::Segments { writing, .. } = &mut self.state else {
-            return self.corrupt("a footer outside of a segment");
-        };
-        let Some(current) = writing.take_if(|current| current.reference.sealed && current.version == FORMAT_VERSION)
-        else {
-            return self.corrupt("a footer outside of a sealed segment");
-        };
-        self.keep_arrived(*current, false)
-    }
-
-    fn keep_arrived(&mut self, whole: Writing, has_footer: bool) -> Result<(), DiskError> {
+    fn keep_arrived(&mut self, whole: Writing) -> Result<(), DiskError> {
         if self.shared_id_max > 0 {
             // The header that arrived has the sender's id for the segment.
             let written = whole.file.write_at(&encode_header_of(whole.reference.id, whole.version), 0);
             written.map_err(|error| DiskError::io(segment_path(&self.directory, whole.reference.id), error))?;
         }
-        self.push_arrived(whole.position, whole.reference, SegmentSource::Written { file: whole.file, has_footer });
+        self.push_arrived(whole.position, whole.reference, SegmentSource::Written(whole.file));
         Ok(())
     }
 
@@ -450,26 +436,18 @@ pub struct ArrivedSegment {
 
 /// The source of a segment's file.
 enum SegmentSource {
-    /// The sink wrote the file. `has_footer` is false if the sender left out the footer of a sealed segment.
-    Written { file: Arc<dyn DiskFile>, has_footer: bool },
+    /// The sink wrote the file.
+    Written(Arc<dyn DiskFile>),
     /// The file is hard-linked from the current store.
     Shared,
 }
 
 impl ArrivedSegment {
-    /// Syncs the segment, verifies its records, and rebuilds its footer if the sender left that out. Then adds the segment's
-    /// records to the new key index.
+    /// Syncs the segment and verifies its records. Then adds them to the new key index.
     pub fn sync_and_verify(self) -> Result<(), DiskError> {
-        match &self.source {
-            SegmentSource::Written { file, has_footer: true } => {
-                let synced = file.sync();
-                synced.map_err(|error| DiskError::io(segment_path(&self.directory, self.reference.id), error))?;
-                verify_segment(&*self.disk, &self.directory, &self.reference)?;
-            }
-            SegmentSource::Written { has_footer: false, .. } => {
-                complete_segment(&*self.disk, &self.directory, &self.reference)?
-            }
-            SegmentSource::Shared => {}
+        if let SegmentSource::Written(file) = &self.source {
+            file.sync().map_err(|error| DiskError::io(segment_path(&self.directory, self.reference.id), error))?;
+            verify_segment(&*self.disk, &self.directory, &self.reference)?;
         }
         self.verification.preload.lock().read(self.position, &self.reference);
         self.verification.left.fetch_sub(1, Ordering::Release);
