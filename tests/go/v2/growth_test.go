@@ -74,6 +74,33 @@ func TestDirectoriesTakeNoMoreMemoryThanTheyCount(t *testing.T) {
 	}
 }
 
+func TestKeysWithATTLShareTheMemoryOfTheirDirectory(t *testing.T) {
+	t.Parallel()
+	member := harness.Single(t, harness.Programs(t).Server)
+	directory := "/v2/keys/" + strings.Repeat("d", 60_000)
+	for number := range 2_000 {
+		path := fmt.Sprint(directory, "/", number, "/k?noValueOnSuccess=true")
+		if answer := ask(member, request{method: "PUT", path: path, form: "value=1&ttl=3600"}); !strings.HasPrefix(answer, "201") {
+			t.Fatalf("%.200s", answer)
+		}
+	}
+	member.Signal(syscall.SIGTERM)
+	member.AwaitExit(harness.ReadyLimit)
+	member.Start("", "new")
+	member.AwaitReady()
+	if peak := member.MemoryPeak(); peak > 100<<20 {
+		t.Errorf("the member took %d MiB", peak>>20)
+	}
+
+	ask(member, request{method: "PUT", path: directory + "/7/k", form: "value=1&ttl=1"})
+	harness.Eventually(t, harness.ReadyLimit, "the end of the key", func() error {
+		if answer := ask(member, request{method: "GET", path: directory + "/7/k"}); !strings.HasPrefix(answer, "404") {
+			return harness.Wanted("%.200s", answer)
+		}
+		return nil
+	})
+}
+
 // Each checkpoint holds the whole v2 tree, so a large tree must make checkpoints rare.
 func TestWritesBesideALargeTreeCauseFewCheckpoints(t *testing.T) {
 	t.Parallel()

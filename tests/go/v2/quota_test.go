@@ -39,19 +39,3 @@ func TestTheQuotaHoldsForTheTree(t *testing.T) {
 		t.Errorf("behind the deletion: %s", answer)
 	}
 }
-
-// Each key with a TTL holds its whole path in memory.
-func TestALongPathCountsTowardTheQuota(t *testing.T) {
-	t.Parallel()
-	server := harness.Single(t, harness.Programs(t).Server, "--quota-backend-bytes=1000000")
-	for number := range 20 {
-		path := fmt.Sprint("/v2/keys/", strings.Repeat("d", 50_000), "/", number)
-		if answer := ask(server, request{method: "PUT", path: path, form: "value=v&ttl=3600"}); !strings.HasPrefix(answer, "201") {
-			if number < 15 || !strings.Contains(answer, "database space exceeded") {
-				t.Errorf("key %d: %.300s", number, answer)
-			}
-			return
-		}
-	}
-	t.Error("the paths take more than the quota")
-}

@@ -81,17 +81,9 @@ fn v2_bytes(change: &V2Change) -> u64 {
         return 0;
     }
 
-    // Each name may create a node, except for the first, which is a built-in directory such as `/1`.
-    let slashes = memchr::memrchr_iter(b'/', &change.path).take_while(|&at| at > 0);
-    let parents = slashes.map(|at| &change.path[..at]).filter(|parent| memchr::memrchr(b'/', parent) > Some(0));
-    v2_node_bytes(&change.path) + parents.map(v2_node_bytes).sum::<u64>() + change.value.len() as u64
-}
-
-/// Returns the bytes that a node of the v2 tree counts for, without its value. A node with a TTL holds its whole path, for which
-/// the fixed amount pays unless the path is long.
-pub(crate) fn v2_node_bytes(path: &[u8]) -> u64 {
-    let parent_bytes = memchr::memrchr(b'/', path).map_or(0, |slash| slash + 1);
-    CHANGE_BYTES.max(parent_bytes as u64) + (path.len() - parent_bytes) as u64
+    // Each path component may create a node, except for the first, which is a built-in directory such as `/1`.
+    let nodes = change.path.iter().filter(|&&byte| byte == b'/').count().saturating_sub(1).max(1) as u64;
+    nodes * CHANGE_BYTES + (change.path.len() + change.value.len()) as u64
 }
 
 /// The decision whether a write may be proposed.
@@ -225,10 +217,8 @@ mod tests {
     #[test]
     fn a_v2_key_costs_the_directories_above_it() {
         let change = |path: &'static str| V2Change { path: path.into(), ..V2Change::default() };
-        assert_eq!(v2_bytes(&change("/1/a")), CHANGE_BYTES + 1);
-        assert_eq!(v2_bytes(&change("/1/a/b/c")), 3 * (CHANGE_BYTES + 1));
-        let long = V2Change { path: format!("/1/{}/b/c", "a".repeat(9_996)).into(), ..V2Change::default() };
-        assert_eq!(v2_bytes(&long), (CHANGE_BYTES + 9_996) + 10_001 + 10_003);
+        assert_eq!(v2_bytes(&change("/1/a")), CHANGE_BYTES + 4);
+        assert_eq!(v2_bytes(&change("/1/a/b/c")), 3 * CHANGE_BYTES + 8);
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! The children of a directory by name. Listings use the same byte order.
 
 use super::node::Node;
+use super::shared_path::SharedPath;
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 /// The most children in a list. Even for one child, a map takes the memory of eleven, which is far more than the quota counts.
 const FEW_MAX: usize = 8;
@@ -11,6 +13,8 @@ const FEW_MAX: usize = 8;
 pub(super) struct Children {
     few: Vec<(Box<[u8]>, Node)>,
     many: BTreeMap<Box<[u8]>, Node>,
+    /// The directory's own path, once a long path below it has had a deadline.
+    pub(super) path: OnceLock<Arc<SharedPath>>,
 }
 
 impl Children {

@@ -11,20 +11,28 @@ use std::sync::Arc;
 
 /// The most events in the history, as in etcd.
 pub(super) const EVENTS_MAX: usize = 1_000;
-/// The most bytes of paths and values in the history, not counting the newest event.
-const BYTES_MAX: usize = 64 << 20;
+/// The most bytes of values in the history, not counting the newest event.
+const VALUES_BYTES_MAX: usize = 64 << 20;
+/// The same for paths, which the quota does not count for each key.
+const PATHS_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct History {
     events: VecDeque<Arc<Event>>,
-    bytes: usize,
+    values_bytes: usize,
+    paths_bytes: usize,
 }
 
-fn bytes_of(event: &Event) -> usize {
+fn paths_bytes(event: &Event) -> usize {
+    event.node.path.len() + event.prev_node.as_ref().map_or(0, |node| node.path.len())
+}
+
+fn values_bytes(event: &Event) -> usize {
     [Some(&event.node), event.prev_node.as_ref()]
         .into_iter()
         .flatten()
-        .map(|node| node.path.len() + node.value.as_ref().map_or(0, Bytes::len))
+        .flat_map(|node| &node.value)
+        .map(Bytes::len)
         .sum()
 }
 
@@ -33,15 +41,22 @@ impl History {
         if let Some(last) = self.events.back() {
             assert_eq!(last.index() + 1, event.index(), "each change has an event");
         }
-        self.bytes += bytes_of(&event);
+        self.values_bytes += values_bytes(&event);
+        self.paths_bytes += paths_bytes(&event);
         self.events.push_back(event);
-        while self.events.len() > EVENTS_MAX || (self.bytes > BYTES_MAX && self.events.len() > 1) {
-            self.bytes -= self.events.pop_front().map_or(0, |oldest| bytes_of(&oldest));
+        while self.events.len() > 1
+            && (self.events.len() > EVENTS_MAX
+                || self.values_bytes > VALUES_BYTES_MAX
+                || self.paths_bytes > PATHS_BYTES_MAX)
+            && let Some(oldest) = self.events.pop_front()
+        {
+            self.values_bytes -= values_bytes(&oldest);
+            self.paths_bytes -= paths_bytes(&oldest);
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn values_bytes(&self) -> usize {
+        self.values_bytes
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Event>> {

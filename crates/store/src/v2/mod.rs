@@ -16,6 +16,7 @@ mod node;
 mod path;
 mod record;
 mod replay;
+mod shared_path;
 mod stats;
 mod tree;
 

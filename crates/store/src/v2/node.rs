@@ -3,7 +3,7 @@
 use super::children::Children;
 use super::event::{Image, seconds_left};
 use super::path::{join, names};
-use crate::meta::quota::v2_node_bytes;
+use crate::meta::quota::CHANGE_BYTES;
 use bytes::Bytes;
 
 /// What a node holds.
@@ -43,9 +43,9 @@ impl Node {
         }
     }
 
-    /// Returns the bytes that the node, without its children, counts toward the quota at this path.
-    pub(super) fn bytes(&self, path: &[u8]) -> u64 {
-        v2_node_bytes(path) + self.value().map_or(0, Bytes::len) as u64
+    /// Returns the bytes that the node, without its children, counts toward the quota under this name.
+    pub(super) fn bytes(&self, name: &[u8]) -> u64 {
+        CHANGE_BYTES + (name.len() + self.value().map_or(0, Bytes::len)) as u64
     }
 
     pub(super) fn children(&self) -> Option<&Children> {

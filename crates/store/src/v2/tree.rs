@@ -7,6 +7,7 @@ use super::history::History;
 use super::node::{Content, Depth, Node};
 use super::path::{DEPTH_MAX, ancestry, cleaned, is_too_deep, join, names, split};
 use super::record::member_path;
+use super::shared_path::SharedPath;
 use super::{ChangeOutcome, Hub, KEYS, Stats};
 use bytes::Bytes;
 use quorate_proto::quoratepb::V2Change;
@@ -16,6 +17,8 @@ use std::sync::Arc;
 
 /// An expiration time before this one (2000-01-01) is the result of an overflow, and means that the node never expires.
 const EXPIRATION_NS_MIN: i64 = 946_684_800_000_000_000;
+/// A deadline has its own copy of a path up to this length, for which a node's fixed share of the quota pays.
+const COPIED_PATH_BYTES_MAX: usize = 128;
 /// Digits of an in-order key.
 const IN_ORDER_DIGITS: usize = 20;
 
@@ -27,7 +30,7 @@ pub(crate) struct Tree {
     /// The bytes that the nodes count toward the quota.
     bytes: u64,
     /// The expiration time and path of every node that has a TTL.
-    deadlines: BTreeSet<(i64, Box<[u8]>)>,
+    deadlines: BTreeSet<(i64, SharedPath)>,
     history: History,
     /// The tree's clock at its newest command, ns since 1970; 0: it has none yet.
     pub(crate) time_ns: i64,
@@ -65,10 +68,10 @@ impl Tree {
         self.walk(&mut |path, node| {
             // Every tree has the directory of the keys, so it is free.
             if path != KEYS {
-                bytes += node.bytes(path);
+                bytes += node.bytes(split(path).1);
             }
             if node.expiration_ns != 0 {
-                deadlines.insert((node.expiration_ns, path.into()));
+                deadlines.insert((node.expiration_ns, self.shared(path)));
             }
         });
         (self.index, self.history, self.bytes, self.deadlines) = (index, history, bytes, deadlines);
@@ -95,9 +98,9 @@ impl Tree {
         self.bytes
     }
 
-    /// Returns the bytes of the paths and values in the newest events.
+    /// Returns the bytes of the values in the newest events.
     pub(crate) fn history_bytes(&self) -> u64 {
-        self.history.bytes() as u64
+        self.history.values_bytes() as u64
     }
 
     /// Returns the earliest expiration time, in ns since 1970.
@@ -189,9 +192,10 @@ impl Tree {
     /// Removes the nodes that expire by `now_ns`, the earliest first.
     pub(crate) fn expire(&mut self, now_ns: i64, hub: &Hub, stats: &Stats) -> Vec<Arc<Event>> {
         let mut events = Vec::new();
-        while let Some((deadline_ns, path)) = self.deadlines.first().cloned()
-            && deadline_ns <= now_ns
+        while let Some((deadline_ns, path)) = self.deadlines.first()
+            && *deadline_ns <= now_ns
         {
+            let path = path.bytes().into_owned();
             let node = self.take(&path).expect("deadlines name only nodes of the tree");
             let event = self.removal(Action::Expire, &path, &node, now_ns);
             stats.count(Action::Expire, true);
@@ -205,7 +209,7 @@ impl Tree {
         for (deadline_ns, path) in std::mem::take(&mut self.deadlines) {
             // A deadline of 0 would mean "never".
             let deadline_ns = deadline_ns.saturating_add(by_ns).max(1);
-            self.find_mut(&path).expect("deadlines name only nodes of the tree").expiration_ns = deadline_ns;
+            self.find_mut(&path.bytes()).expect("deadlines name only nodes of the tree").expiration_ns = deadline_ns;
             self.deadlines.insert((deadline_ns, path));
         }
     }
@@ -286,24 +290,25 @@ impl Tree {
         let node = Node { content, modified_index: next, created_index: next, expiration_ns: node_write.expiration_ns };
         let image = node.image(path, Depth::Node, node_write.now_ns);
         let before_ns = prev_node.as_ref().and_then(|before| before.expiration_ns).unwrap_or(0);
-        self.move_deadline(path, before_ns, node.expiration_ns);
         let (parent, name) = split(path);
-        self.bytes += node.bytes(path);
+        self.bytes += node.bytes(name);
         if prev_node.is_some() {
             let replaced = std::mem::replace(self.find_mut(path).expect("found before"), node);
-            self.bytes -= replaced.bytes(path);
+            self.bytes -= replaced.bytes(name);
+            self.move_deadline(path, before_ns, node_write.expiration_ns);
             return Ok((Event { action, node: image, prev_node, refresh: false }, None));
         }
         let mut at = &mut self.root;
-        for own in ancestry(parent).skip(1) {
+        for name in names(parent) {
             let children = at.children_mut().expect("find went this way");
-            at = children.get_or_insert_with(split(own).1, || {
+            at = children.get_or_insert_with(name, || {
                 let directory = Node::directory(next);
-                self.bytes += directory.bytes(own);
+                self.bytes += directory.bytes(name);
                 directory
             });
         }
         at.children_mut().expect("find went this way").get_or_insert_with(name, || node);
+        self.move_deadline(path, 0, node_write.expiration_ns);
         Ok((Event { action, node: image, prev_node, refresh: false }, None))
     }
 
@@ -363,8 +368,9 @@ impl Tree {
     fn write(&mut self, node_write: &NodeWrite<'_>, action: Action) -> Event {
         let next = self.index + 1;
         let NodeWrite { path, value, refresh, expiration_ns, now_ns, .. } = *node_write;
+        let name = split(path).1;
         let node = self.find_mut(path).expect("found before");
-        let bytes_before = node.bytes(path);
+        let bytes_before = node.bytes(name);
         let prev_node = Some(node.image(path, Depth::Node, now_ns));
         let before_ns = std::mem::replace(&mut node.expiration_ns, expiration_ns);
         if let Content::File(content) = &mut node.content {
@@ -374,7 +380,7 @@ impl Tree {
             }
         }
         let image = Image { modified_index: next, ..node.image(path, Depth::Node, now_ns) };
-        let bytes = node.bytes(path);
+        let bytes = node.bytes(name);
         self.bytes = self.bytes - bytes_before + bytes;
         self.move_deadline(path, before_ns, expiration_ns);
         Event { action, node: image, prev_node, refresh }
@@ -385,11 +391,30 @@ impl Tree {
             return;
         }
         if before_ns != 0 {
-            self.deadlines.remove(&(before_ns, path.into()));
+            self.deadlines.remove(&(before_ns, SharedPath::whole(path)));
         }
         if after_ns != 0 {
-            self.deadlines.insert((after_ns, path.into()));
+            self.deadlines.insert((after_ns, self.shared(path)));
         }
+    }
+
+    /// Returns the path of a node of the tree, in the form that takes the least memory.
+    fn shared(&self, path: &[u8]) -> SharedPath {
+        if path.len() <= COPIED_PATH_BYTES_MAX {
+            return SharedPath::whole(path);
+        }
+
+        let (parent, name) = split(path);
+        let below = |start: &Option<Arc<SharedPath>>, name: &[u8]| SharedPath {
+            start: start.clone(),
+            rest: [b"/", name].concat().into(),
+        };
+        let (mut children, mut start) = (self.root.children(), None);
+        for name in names(parent) {
+            children = children.and_then(|children| children.get(name)?.children());
+            start = children.map(|children| children.path.get_or_init(|| Arc::new(below(&start, name))).clone());
+        }
+        below(&start, name)
     }
 
     fn remove(&mut self, action: Action, node_write: &NodeWrite<'_>) -> (Event, Removed) {
@@ -416,9 +441,9 @@ impl Tree {
         let node = self.find_mut(parent)?.children_mut()?.remove(name)?;
         let (deadlines, bytes) = (&mut self.deadlines, &mut self.bytes);
         node.walk(&mut path.to_vec(), &mut |path, node| {
-            *bytes -= node.bytes(path);
+            *bytes -= node.bytes(split(path).1);
             if node.expiration_ns != 0 {
-                deadlines.remove(&(node.expiration_ns, path.into()));
+                deadlines.remove(&(node.expiration_ns, SharedPath::whole(path)));
             }
         });
         Some(node)
