@@ -13,10 +13,9 @@ use super::transport::{Task, Transport};
 use super::trust::{Caller, Claim, Sender};
 use super::{
     APPLIED_HEADER, CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER,
-    FINGERPRINT_HEADER, FROM_HEADER, INVENTORY_DIGEST, INVENTORY_HEADERS, JOIN_PATH, KEY_HEADER, LEVEL_HEADER,
-    LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER, PROTOCOL, RECOVERY_PATH, REVERSE_PATH, SEEN_MEMBERS_HEADER,
-    SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH, TAKEOVER_PATH, TIMELINE_HEADER, TO_HEADER, URLS_HEADER,
-    VERSION_HEADER, snapshot,
+    FINGERPRINT_HEADER, FROM_HEADER, JOIN_PATH, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER,
+    PROTOCOL, RECOVERY_PATH, REVERSE_PATH, SEEN_MEMBERS_HEADER, SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH,
+    TAKEOVER_PATH, TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
 };
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, ORIGIN, UPGRADE};
@@ -271,9 +270,7 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
         Purpose::Snapshot => {}
     }
     let response = with_header(text(StatusCode::SWITCHING_PROTOCOLS, Bytes::new()), CONNECTION, "Upgrade");
-    let response = with_header(response, UPGRADE, PROTOCOL);
-    let headers = INVENTORY_HEADERS.into_iter().filter(|_| matches!(purpose, Purpose::Snapshot));
-    headers.fold(response, |response, header| with_header(response, header, INVENTORY_DIGEST))
+    with_header(response, UPGRADE, PROTOCOL)
 }
 
 fn reject(rejection: Rejection, headers: &http::HeaderMap, transport: &Transport) -> PeerResponse {

@@ -144,21 +144,20 @@ pub(super) struct Upgraded {
     pub(super) buffered: Vec<u8>,
 }
 
-/// Connects to a peer and upgrades the connection. `extra_headers` holds further header lines, each ending in CRLF.
+/// Connects to a peer and upgrades the connection.
 pub(super) async fn dial(
     addresses: &[Address],
     path: &str,
-    extra_headers: &str,
     route: &Route,
     dialer: &TlsDialer,
 ) -> Result<Upgraded, DialError> {
     let (stream, address) = open(addresses, dialer).await?;
     let Some(keyring) = route.keyring.clone().filter(|_| address.is_encrypted()) else {
-        return upgrade(stream, Some(address), path, extra_headers, route).await;
+        return upgrade(stream, Some(address), path, "", route).await;
     };
 
     let signature = dialer.certificate().map(|own| keyring.sign(route.from, &own)).unwrap_or_default();
-    let extra_headers = format!("{SIGNATURE_HEADER}: {signature}\r\n{extra_headers}");
+    let extra_headers = format!("{SIGNATURE_HEADER}: {signature}\r\n");
     let upgraded = upgrade(stream, Some(address), path, &extra_headers, route).await?;
 
     // TLS has proven the host, and only the member `route.to` of this cluster upgrades the connection. A refusal may come from

@@ -468,16 +468,10 @@ impl Link {
     }
 
     /// Returns an upgraded connection to the peer. It dials the peer's addresses first, and falls back to a reverse
-    /// connection that the peer opened. See [`dial()`] for `extra_headers`.
-    pub(super) async fn dial(
-        &self,
-        path: &str,
-        extra_headers: &str,
-        route: &Route,
-        dialer: &TlsDialer,
-    ) -> Result<Upgraded, DialError> {
+    /// connection that the peer opened.
+    pub(super) async fn dial(&self, path: &str, route: &Route, dialer: &TlsDialer) -> Result<Upgraded, DialError> {
         let addresses = self.addresses();
-        let mut direct = pin!(dial(&addresses, path, extra_headers, route, dialer));
+        let mut direct = pin!(dial(&addresses, path, route, dialer));
 
         // If the network drops packets, the direct attempt hangs for a long time. So after a short delay, accept a
         // reverse connection as well.
@@ -497,7 +491,7 @@ impl Link {
             stream = fallback => (None, stream),
         };
 
-        match (upgrade(stream, None, path, extra_headers, route).await, error) {
+        match (upgrade(stream, None, path, "", route).await, error) {
             (Ok(upgraded), error) => {
                 tracing::info!(
                     "remote-peer-id" = format!("{:x}", self.peer),
@@ -524,7 +518,7 @@ impl Link {
 
     /// Connects the main stream. Fails if the peer's release is too old.
     async fn dial_main(&self, route: &Route, config: &PeerConfig) -> Result<(Stream, Release), DialError> {
-        let Upgraded { stream, headers, .. } = self.dial(STREAM_PATH, "", route, &config.dialer).await?;
+        let Upgraded { stream, headers, .. } = self.dial(STREAM_PATH, route, &config.dialer).await?;
         let release = Release::of(&headers);
         if let Err(rejection) = release.check(config.reader.cluster().feature_level()) {
             let status = format!("the peer runs Quorate {}", release.version);
@@ -576,7 +570,7 @@ impl Link {
         loop {
             // Drop stale control messages. Their senders repeat them.
             drop(self.control.take_unsent());
-            let error = match self.dial(CONTROL_PATH, "", route, dialer).await {
+            let error = match self.dial(CONTROL_PATH, route, dialer).await {
                 Ok(Upgraded { stream, .. }) => self.control.pump(stream).await.0.to_string(),
                 Err(error) => error.to_string(),
             };

@@ -80,10 +80,6 @@ pub const SEEN_MEMBERS_HEADER: &str = "x-heard";
 pub const APPLIED_HEADER: &str = "x-quorate-applied";
 /// Header with the sender's peer URLs, separated by commas.
 pub const URLS_HEADER: &str = "x-peer-urls";
-/// Headers of a snapshot request and its response. Release 0.7.0 exchanges the offer and the inventory only if it gets both.
-const INVENTORY_HEADERS: [&str; 2] = ["x-known-runs", "x-known-segments"];
-/// The value of the [`INVENTORY_HEADERS`].
-const INVENTORY_DIGEST: &str = "blake3";
 /// Response header with the cluster id, in hex, as etcd sends it.
 pub const ETCD_CLUSTER_HEADER: &str = "x-etcd-cluster-id";
 /// Header with the Quorate release of the sender of a request or response. A response without it is not from Quorate.

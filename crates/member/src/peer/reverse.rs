@@ -64,7 +64,7 @@ pub(super) async fn offer(transport: Transport, link: Arc<Link>) {
 /// closes the connection unused.
 async fn offer_one(transport: &Transport, link: &Link) -> Result<bool, DialError> {
     let (peer, dialer) = (link.peer(), &transport.config().dialer);
-    let mut stream = dial(&link.addresses(), REVERSE_PATH, "", &transport.route(peer), dialer).await?.stream;
+    let mut stream = dial(&link.addresses(), REVERSE_PATH, &transport.route(peer), dialer).await?.stream;
     stream.write_u8(READY).await?;
     stream.flush().await?;
     let used = Arc::new(Notify::new());

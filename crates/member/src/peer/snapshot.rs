@@ -4,11 +4,11 @@
 //! Before the stream, the sender offers its sealed segments, and the receiver lists those that it already has, in frames that end
 //! with an empty one. The sender leaves them out.
 
+use super::SNAPSHOT_PATH;
 use super::config::PeerConfig;
 use super::dial::{DialError, Route, Upgraded};
 use super::frame::{FrameError, FrameReader, frame, frame_message, header};
 use super::link::Link;
-use super::{INVENTORY_DIGEST, INVENTORY_HEADERS, SNAPSHOT_PATH};
 use crate::tasks::{ApplyTask, StoreWork};
 use bytes::Bytes;
 use quorate_consensus::api::Input;
@@ -82,8 +82,7 @@ pub(super) async fn send(
     message: &RaftMessage,
     built: Arc<BuiltSnapshot>,
 ) -> Result<u64, SnapshotError> {
-    let extra_headers = INVENTORY_HEADERS.map(|header| format!("{header}: {INVENTORY_DIGEST}\r\n")).concat();
-    let Upgraded { mut stream, buffered, .. } = link.dial(SNAPSHOT_PATH, &extra_headers, route, dialer).await?;
+    let Upgraded { mut stream, buffered, .. } = link.dial(SNAPSHOT_PATH, route, dialer).await?;
     allow_pauses(&stream)?;
     stream.write_all(&frame_message(message)).await?;
     stream.write_all(&frame(&offer(&built.checkpoint))).await?;

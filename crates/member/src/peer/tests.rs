@@ -244,7 +244,7 @@ fn a_duplicate_process_is_refused_while_the_first_is_connected() {
         copy.transport.refresh(&[member(1, &copy.url), member(2, &two.url)], |_| false);
         let attempt = |from: &Peer| {
             let (addresses, route) = (vec![parse_url(&two.url).expect("a URL")], from.transport.route(2));
-            async move { dial(&addresses, STREAM_PATH, "", &route, &plain()).await.map(drop) }
+            async move { dial(&addresses, STREAM_PATH, &route, &plain()).await.map(drop) }
         };
         assert!(matches!(attempt(&copy).await, Err(DialError::DuplicateProcess)));
         one.say(2, &raft(9));
@@ -380,13 +380,13 @@ fn non_members_are_refused_with_the_reason() {
                 "the sender is not a member of the cluster",
             ),
         ] {
-            match dial(&addresses, STREAM_PATH, "", &route, &plain()).await {
+            match dial(&addresses, STREAM_PATH, &route, &plain()).await {
                 Err(DialError::Rejected { status, .. }) => assert!(status.contains("412"), "{reason}: {status}"),
                 other => panic!("{reason}: {other:?}"),
             }
         }
         let route = Route { cluster_id: CLUSTER, from: 1, to: 2, ..Route::default() };
-        assert!(dial(&addresses, STREAM_PATH, "", &route, &plain()).await.is_ok());
+        assert!(dial(&addresses, STREAM_PATH, &route, &plain()).await.is_ok());
     });
 }
 
@@ -417,7 +417,7 @@ fn garbage_ends_the_connection_and_nothing_else() {
         let groups = frame(&vec![0x0b; 1 << 20]).to_vec();
         let nested = frame(&forwarded_txns(100_000)).to_vec();
         for garbage in [vec![0xff; 64], wrong_sum, frame(&[0xff; 9]).to_vec(), groups, nested] {
-            let mut stream = dial(&addresses, STREAM_PATH, "", &route, &plain()).await.expect("dial").stream;
+            let mut stream = dial(&addresses, STREAM_PATH, &route, &plain()).await.expect("dial").stream;
             stream.write_all(&garbage).await.expect("write");
             let end = tokio::time::timeout(DEADLINE, stream.read(&mut [0; 1])).await.expect("closed in time");
             assert!(matches!(end, Ok(0) | Err(_)), "{end:?}");
@@ -549,7 +549,7 @@ async fn attempt_at(path: &str, from: &TlsSettings, to: &TlsSettings) -> Result<
     let addresses = [parse_url(&two.url).expect("URL")];
     let route = Route { cluster_id: CLUSTER, from: 1, to: 2, ..Route::default() };
     let dialer = TlsDialer::new(from, Protocol::Http1).expect("TLS");
-    let dialed = tokio::time::timeout(DEADLINE, dial(&addresses, path, "", &route, &dialer)).await.expect("in time");
+    let dialed = tokio::time::timeout(DEADLINE, dial(&addresses, path, &route, &dialer)).await.expect("in time");
     two.serving.abort();
     two.transport.stop();
     dialed.map(drop).map_err(|error| error.to_string())
