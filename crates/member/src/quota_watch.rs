@@ -21,6 +21,9 @@ use std::time::Duration;
 
 /// How often the store's size is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// An alarm ends when so many checks in a row have seen room. A write that is larger than the last tenth of the quota raises it
+/// in a store with room, and a single check could end it before that write's client has looked.
+const CHECKS_TO_CLEAR: u32 = 2;
 /// A member that compacts for its own writes has cleared its alarm before so many checks in a row have seen room.
 const CHECKS_FOR_OTHERS: u32 = 4;
 
@@ -44,10 +47,14 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
             continue;
         }
 
-        // The alarm of a member without a retention stops all writes until the history has made room.
         checks_with_room = if handle.reader().space().has_quota_alarm() { checks_with_room + 1 } else { 0 };
-        let is_stuck = checks_with_room >= CHECKS_FOR_OTHERS;
-        if is_stuck && handle.is_leader() && !quota.has_headroom(live_bytes) && handle.read_barrier().await.is_ok() {
+        if (1..CHECKS_TO_CLEAR).contains(&checks_with_room) {
+            continue;
+        }
+
+        // The alarm of a member without a retention stops all writes until the history has made room.
+        let is_stuck = checks_with_room >= CHECKS_FOR_OTHERS && handle.is_leader();
+        if is_stuck && !quota.has_headroom(live_bytes) && handle.read_barrier().await.is_ok() {
             let limit = Quota { bytes: quota.pressure_bytes() };
             let _ = EarlyCompaction::default().make_room(&handle, &peers.config().metrics, limit, 0).await;
         }
