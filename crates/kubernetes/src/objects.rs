@@ -87,8 +87,6 @@ pub(crate) fn is_being_evicted(pod: &[u8]) -> bool {
 struct JsonObject<Spec, Status> {
     #[serde(rename = "apiVersion")]
     _api_version: IgnoredAny,
-    #[serde(rename = "kind")]
-    _kind: IgnoredAny,
     metadata: Metadata,
     spec: Option<Spec>,
     status: Option<Status>,
@@ -105,7 +103,7 @@ const STATUS: u32 = 3;
 
 /// Returns a part of an object that is stored as protobuf. An envelope has the object in its second field.
 fn part(value: &[u8], number: u32) -> Option<Message<'_>> {
-    Message::of(value.strip_prefix(b"k8s\0")?)?.message(2)?.message(number)
+    Some(Message(value.strip_prefix(b"k8s\0")?).message(2).message(number))
 }
 
 /// The identity of an object, and that of its owners.
@@ -131,7 +129,7 @@ impl Metadata {
         Some(Self {
             uid: metadata.text(5),
             deletion_timestamp: metadata.all(9).next().map(|_| IgnoredAny),
-            owner_references: metadata.all(13).map(Owner::of).collect::<Option<_>>()?,
+            owner_references: metadata.all(13).map(Owner::of).collect(),
         })
     }
 }
@@ -145,8 +143,9 @@ pub struct Owner {
 }
 
 impl Owner {
-    fn of(reference: &[u8]) -> Option<Self> {
-        Message::of(reference).map(|owner| Self { kind: owner.text(1), name: owner.text(3), uid: owner.text(4) })
+    fn of(reference: &[u8]) -> Self {
+        let owner = Message(reference);
+        Self { kind: owner.text(1), name: owner.text(3), uid: owner.text(4) }
     }
 
     /// Returns whether a key is of the owner's kind. A plural may change the last letter, as in `policies`.
@@ -178,9 +177,8 @@ struct ServicePort {
 impl ServiceSpec {
     fn of(value: &[u8]) -> Option<Self> {
         let Some(spec) = part(value, SPEC) else { return Some(json::<_, IgnoredAny>(value)?.spec.unwrap_or_default()) };
-        let port = |port| Message::of(port).map(|port| ServicePort { node_port: port.number(5) });
         Some(Self {
-            ports: spec.all(1).map(port).collect::<Option<_>>()?,
+            ports: spec.all(1).map(|port| ServicePort { node_port: Message(port).number(5) }).collect(),
             cluster_ip: spec.text(3),
             health_check_node_port: spec.number(12),
             cluster_ips: spec.all(18).map(|ip| String::from_utf8_lossy(ip).into_owned()).collect(),
@@ -199,7 +197,7 @@ struct VolumeSpec {
 impl VolumeSpec {
     fn of(value: &[u8]) -> Option<Self> {
         let Some(spec) = part(value, SPEC) else { return json::<_, IgnoredAny>(value)?.spec };
-        Some(Self { claim_ref: spec.all(4).last().and_then(Owner::of), persistent_volume_reclaim_policy: spec.text(5) })
+        Some(Self { claim_ref: spec.all(4).last().map(Owner::of), persistent_volume_reclaim_policy: spec.text(5) })
     }
 }
 
@@ -218,8 +216,8 @@ struct Condition {
 impl PodStatus {
     fn of(value: &[u8]) -> Option<Self> {
         let Some(status) = part(value, STATUS) else { return json::<IgnoredAny, _>(value)?.status };
-        let condition = |bytes| Message::of(bytes).map(|it| Condition { r#type: it.text(1), status: it.text(2) });
-        Some(Self { conditions: status.all(2).map(condition).collect::<Option<_>>()? })
+        let conditions = status.all(2).map(Message).map(|it| Condition { r#type: it.text(1), status: it.text(2) });
+        Some(Self { conditions: conditions.collect() })
     }
 }
 
@@ -232,7 +230,9 @@ mod tests {
         let groups = [&b"k8s\0"[..], &[0x7b; 1 << 20]].concat();
         let lists = [&br#"{"apiVersion":"v1","kind":"Pod","spec":"#[..], &[b'['; 1 << 20]].concat();
         for value in [groups, lists] {
-            assert!(!is_object(&value) && addresses_of(&value).is_none() && !is_being_evicted(&value));
+            assert!(
+                !is_object(&value) && addresses_of(&value).unwrap_or_default().is_empty() && !is_being_evicted(&value)
+            );
         }
     }
 }

@@ -2,19 +2,11 @@
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-/// A message whose own fields are well formed.
+/// An encoded message. It ends at its first malformed field.
 #[derive(Clone, Copy)]
-pub(crate) struct Message<'a>(&'a [u8]);
+pub(crate) struct Message<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Message<'a> {
-    pub(crate) fn of(bytes: &'a [u8]) -> Option<Self> {
-        let mut rest = bytes;
-        while !rest.is_empty() {
-            next_field(&mut rest)?;
-        }
-        Some(Self(bytes))
-    }
-
     /// Returns the contents of all fields with this number.
     pub(crate) fn all(mut self, number: u32) -> impl Iterator<Item = &'a [u8]> {
         let fields = std::iter::from_fn(move || next_field(&mut self.0));
@@ -22,8 +14,8 @@ impl<'a> Message<'a> {
     }
 
     /// Returns a nested message, which is empty if it is missing.
-    pub(crate) fn message(self, number: u32) -> Option<Self> {
-        Self::of(self.all(number).last().unwrap_or_default())
+    pub(crate) fn message(self, number: u32) -> Self {
+        Self(self.all(number).last().unwrap_or_default())
     }
 
     pub(crate) fn text(self, number: u32) -> String {

@@ -67,7 +67,7 @@ func TestRollingUpgradeFromALowLevel(t *testing.T) {
 	f := &field{t: t}
 	c := socketCluster(t, LastRelease(t))
 	upgraded, leader, away := c.Members[0], c.Members[1], c.Members[2]
-	unpack(t, filepath.Join(fixtures, "0.2.0.cluster.tar.gz"), filepath.Dir(leader.DataDir))
+	unpack(t, filepath.Join(fixtures, "0.7.0.cluster.tar.gz"), filepath.Dir(leader.DataDir))
 	c.Start(upgraded)
 	c.Start(leader)
 	leader.AwaitReady()
