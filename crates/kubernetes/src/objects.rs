@@ -54,7 +54,7 @@ pub struct Identity {
 impl Identity {
     /// Returns `None` if the value is no object.
     pub fn of(key: &[u8], value: &[u8]) -> Option<Self> {
-        let Some(Metadata { uid, owner_references: mut owners, deletion_timestamp }) = Metadata::of(value) else {
+        let Some(Metadata { uid, owner_references: mut owners, deletion_timestamp, .. }) = Metadata::of(value) else {
             return is_encrypted(value).then(Self::default);
         };
         // A volume is erased when its claim is gone, so that counts as an owner.
@@ -112,6 +112,8 @@ fn part(value: &[u8], number: u32) -> Option<Message<'_>> {
 pub struct Metadata {
     pub uid: String,
     pub(crate) deletion_timestamp: Option<IgnoredAny>,
+    pub(crate) labels: Option<IgnoredAny>,
+    pub(crate) annotations: Option<IgnoredAny>,
     pub owner_references: Vec<Owner>,
 }
 
@@ -126,9 +128,12 @@ impl Metadata {
         let Some(metadata) = part(value, METADATA) else {
             return Some(json::<IgnoredAny, IgnoredAny>(value)?.metadata);
         };
+        let present = |number| metadata.all(number).next().map(|_| IgnoredAny);
         Some(Self {
             uid: metadata.text(5),
-            deletion_timestamp: metadata.all(9).next().map(|_| IgnoredAny),
+            deletion_timestamp: present(9),
+            labels: present(11),
+            annotations: present(12),
             owner_references: metadata.all(13).map(Owner::of).collect(),
         })
     }

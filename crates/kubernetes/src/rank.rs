@@ -8,8 +8,10 @@ use crate::objects::{Metadata, is_being_evicted, is_encrypted};
 
 /// A Lease without annotations is smaller than this, even with the longest names.
 const LEASE_BYTES_MAX: u64 = 2_048;
-/// The renewal of a Lease changes only a timestamp, and so adds at most one block of a cipher.
-const RENEWAL_BYTES_MAX: u64 = 16;
+/// A renewal changes only a timestamp, and so adds at most this many bytes.
+const RENEWAL_BYTES_MAX: u64 = 8;
+/// The same for a new holder's name.
+const HOLDER_BYTES_MAX: u64 = 256;
 /// An encrypted object hides its deletion mark, which adds at most this many bytes.
 const HIDDEN_MARK_BYTES_MAX: u64 = 128;
 /// The same for a mark that comes with a condition, as for an eviction or a CustomResourceDefinition.
@@ -24,15 +26,20 @@ const CBOR_MARK: &[u8] = b"\x51deletionTimestamp\x54";
 
 /// Returns the rank that a put has for Kubernetes' sake. `old_bytes` is the size of the key with its value, or `None` for a new key.
 pub fn rank(key: &[u8], value: &[u8], old_bytes: Option<u64>) -> Rank {
-    let is_marked = match Metadata::read(value) {
-        Some(metadata) => metadata.deletion_timestamp.is_some(),
-        None if value.starts_with(CBOR) => memchr::memmem::find(value, CBOR_MARK).is_some(),
-        None if is_encrypted(value) => false,
+    let metadata = match Metadata::read(value) {
+        Some(metadata) => metadata,
+        None if is_encrypted(value) || value.starts_with(CBOR) => Metadata::default(),
         None => return Rank::Growth,
     };
+    let is_marked = metadata.deletion_timestamp.is_some()
+        || value.starts_with(CBOR) && memchr::memmem::find(value, CBOR_MARK).is_some();
 
+    // Only a Lease's holder must keep it current. Anybody can annotate it, which must not fill the room of deletions.
     let (bytes, is_lease) = ((key.len() + value.len()) as u64, segment(key, 2) == b"leases");
-    if is_of_control_plane(key) && (!is_lease || bytes <= LEASE_BYTES_MAX) {
+    let is_plain = metadata.annotations.or(metadata.labels).is_none();
+    let is_kept_current =
+        old_bytes.is_some_and(|old| bytes <= old + if is_plain { HOLDER_BYTES_MAX } else { RENEWAL_BYTES_MAX });
+    if (is_of_control_plane(key) || is_lease && is_kept_current) && (!is_lease || bytes <= LEASE_BYTES_MAX) {
         return Rank::Vital;
     }
 
@@ -41,7 +48,7 @@ pub fn rank(key: &[u8], value: &[u8], old_bytes: Option<u64>) -> Rank {
     let may_hide = |bytes_max| is_encrypted(value) && !is_lease && added <= bytes_max;
     if is_marked || may_hide(HIDDEN_MARK_BYTES_MAX) || segment(key, 2) == b"pods" && is_being_evicted(value) {
         Rank::Deletion
-    } else if may_hide(HIDDEN_CONDITION_BYTES_MAX) || governs_deletions(key) || is_lease && added <= RENEWAL_BYTES_MAX {
+    } else if may_hide(HIDDEN_CONDITION_BYTES_MAX) || governs_deletions(key) {
         Rank::Bookkeeping
     } else if added <= STATUS_BYTES_MAX {
         Rank::Update
@@ -70,16 +77,21 @@ mod tests {
     fn annotations_lift_no_lease_above_other_updates() {
         let annotated = |bytes| json(&format!(r#""annotations":{{"a":"{}"}}"#, "x".repeat(bytes)), "");
         let encrypted = |bytes| [b"k8s:enc:", &vec![0; bytes][..]].concat();
-        for form in [&annotated as &dyn Fn(usize) -> Vec<u8>, &encrypted] {
-            for (key, bytes, added, expected) in [
-                ("/t/leases/app/leader", 500, 4, Rank::Bookkeeping),
-                ("/t/leases/app/leader", 500, 100, Rank::Update),
-                ("/t/leases/app/leader", 5_000, 4_000, Rank::Growth),
-                ("/t/leases/kube-node-lease/n", 500, 100, Rank::Vital),
-                ("/t/leases/kube-node-lease/n", 5_000, 4_000, Rank::Growth),
-            ] {
-                assert_eq!(of_update(key, &form(bytes), added), expected, "{key} with {bytes}");
-            }
+        let held = json("", &format!(r#","spec":{{"holderIdentity":"{}"}}"#, "x".repeat(100)));
+        for (key, value, added, expected) in [
+            ("/t/leases/app/leader", held, 100, Rank::Vital),
+            ("/t/leases/app/leader", annotated(500), 4, Rank::Vital),
+            ("/t/leases/app/leader", annotated(500), 20, Rank::Update),
+            ("/t/leases/app/leader", b"k8s\0\x12\x08\x0a\x06\x62\x04\x0a\x02ab".to_vec(), 20, Rank::Update),
+            ("/t/leases/app/leader", annotated(5_000), 4, Rank::Update),
+            ("/t/leases/app/leader", annotated(5_000), 4_000, Rank::Growth),
+            ("/t/leases/app/leader", encrypted(500), 100, Rank::Vital),
+            ("/t/leases/app/leader", encrypted(500), 300, Rank::Update),
+            ("/t/leases/app/leader", encrypted(5_000), 100, Rank::Update),
+            ("/t/leases/kube-node-lease/n", annotated(500), 100, Rank::Vital),
+            ("/t/leases/kube-node-lease/n", annotated(5_000), 4_000, Rank::Growth),
+        ] {
+            assert_eq!(of_update(key, &value, added), expected, "{key}: {} + {added}", value.len());
         }
     }
 

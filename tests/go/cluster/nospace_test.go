@@ -187,7 +187,7 @@ func TestKubernetesCanMarkObjectsWhenTheReserveIsFull(t *testing.T) {
 		_, err := client.Put(within(t), key, `{"apiVersion":"x/v1","metadata":{`+metadata+`},"spec":"`+strings.Repeat("s", 2000)+`"}`)
 		return err
 	}
-	for _, key := range []string{"/registry/x/things/app/thing", "/registry/leases/kube-system/leader"} {
+	for _, key := range []string{"/registry/x/things/app/thing", "/registry/masterleases/10.0.0.1"} {
 		Must(t, write(key, ""))
 		var err error
 		for err == nil {

@@ -2921,7 +2921,7 @@ pub enum Rank {
     Update = 2,
     /// It makes a value only a few bytes longer.
     Renewal = 3,
-    /// Its client needs it to keep a role, or before it can delete other keys.
+    /// Its client needs it before it can delete other keys.
     Bookkeeping = 4,
     /// It is a step of its key's deletion.
     Deletion = 5,
