@@ -61,7 +61,7 @@ pub struct AuditLog {
     changed: Condvar,
     /// The sequence number of the newest line that the file has taken. It also signals a failure.
     written: watch::Sender<u64>,
-    /// Whether the last write failed, hangs, or is so slow that lines are lost.
+    /// Whether the last write failed or hangs. If gaps are permitted, an overflow counts too.
     is_failing: AtomicBool,
     /// Bound the lines of calls that failed, so that those cannot push all other lines out of the files. Callers without a user have
     /// a bound of their own, so they cannot hide the refusals of users.
@@ -77,7 +77,8 @@ struct Buffer {
     dropped: u64,
     /// Whether a call waits for one of the lines.
     is_awaited: bool,
-    is_writing: bool,
+    /// When the write that is under way began.
+    writing_since: Option<Instant>,
 }
 
 /// How the file ended when this process found it.
@@ -97,7 +98,7 @@ impl AuditLog {
         let (tail, file) = opened.with_context(|| format!("cannot open --quorate-audit-log={}", path.display()))?;
 
         let lines = if tail.is_torn { b"\n".to_vec() } else { Vec::new() };
-        let buffer = Buffer { lines, sequence: tail.sequence, dropped: 0, is_awaited: false, is_writing: false };
+        let buffer = Buffer { lines, sequence: tail.sequence, dropped: 0, is_awaited: false, writing_since: None };
         let mut member = Vec::new();
         event::put_text(&mut member, "member", member_name.as_bytes());
         let log = Arc::new(Self {
@@ -211,7 +212,7 @@ impl AuditLog {
     /// Adds the last line, and waits until the file has all lines or the deadline has passed.
     pub fn stop(&self, deadline: Instant) {
         self.append(b",\"event\":\"stop\"", false);
-        let is_busy = |buffer: &mut Buffer| buffer.is_writing || !buffer.lines.is_empty();
+        let is_busy = |buffer: &mut Buffer| buffer.writing_since.is_some() || !buffer.lines.is_empty();
         let mut buffer = self.buffer.lock();
         if self.changed.wait_while_until(&mut buffer, is_busy, deadline).timed_out() {
             let (path, lines) = (self.settings.path.display().to_string(), buffer.sequence - *self.written.borrow());
@@ -225,7 +226,10 @@ impl AuditLog {
         let mut buffer = self.buffer.lock();
         if buffer.lines.len() + fields.len() > BUFFER_BYTES_MAX {
             self.drop_line(&mut buffer);
-            self.set_failing(Some(&"the file does not take the lines as fast as they come"));
+            // A reader must not be able to stop the writes, so a burst alone is no failure.
+            if !self.is_durable() || buffer.writing_since.is_some_and(|since| since.elapsed() > STORE_TIMEOUT) {
+                self.set_failing(Some(&"the file does not take the lines as fast as they come"));
+            }
             return None;
         }
 
@@ -281,7 +285,9 @@ impl AuditLog {
                 let mut buffer = self.buffer.lock();
                 self.changed.wait_while(&mut buffer, |buffer| buffer.lines.is_empty());
                 self.changed.wait_while_for(&mut buffer, |buffer| !buffer.is_awaited, BATCH_DELAY);
-                buffer.is_writing = true;
+                buffer.writing_since = Some(Instant::now());
+                // The buffer is about to have room.
+                self.written.send_modify(|_| {});
                 let next = Vec::with_capacity(buffer.lines.len());
                 let is_awaited = std::mem::take(&mut buffer.is_awaited);
                 (std::mem::replace(&mut buffer.lines, next), buffer.sequence - buffer.dropped, is_awaited)
@@ -293,7 +299,7 @@ impl AuditLog {
             }
 
             let mut buffer = self.buffer.lock();
-            buffer.is_writing = false;
+            buffer.writing_since = None;
             self.written.send_replace(newest);
             if self.is_failing.load(Relaxed) {
                 self.count_dropped(&mut buffer);
