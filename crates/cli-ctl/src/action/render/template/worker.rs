@@ -9,7 +9,8 @@ use std::process::{Command, Stdio};
 
 use prost::Message;
 use quorate_go_compat::user_file;
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::super::Keys;
 use super::super::staging::failed;
@@ -56,6 +57,8 @@ fn run(path: &Path, job: Job) -> Result<String, String> {
         return Err(format!("the template {name} is empty"));
     }
 
+    // A parent may have left SIGCHLD ignored, which discards the worker's status. A handler ends that.
+    let _ = signal(SignalKind::child());
     let input = Job { name: name.to_string(), source, ..job }.encode_to_vec();
     let ended = command(MEMORY_BYTES_MAX + KEY_COPIES * input.len() as u64).spawn().and_then(|mut worker| {
         // A worker that ends before it has read everything gives the reason in its status.
@@ -67,12 +70,12 @@ fn run(path: &Path, job: Job) -> Result<String, String> {
     let text = String::from_utf8_lossy_owned(ended.stdout);
     match ended.status.signal().and_then(Signal::from_named_raw) {
         None if ended.status.success() => Ok(text),
-        None => Err(text),
+        None if !text.is_empty() => Err(text),
         Some(Signal::XCPU) => Err(format!("the template {name} takes too much time")),
         Some(Signal::ABORT | Signal::SEGV) => {
             Err(format!("the template {name} takes too much memory, or is nested too deeply"))
         }
-        Some(_) => Err(format!("the process of the template {name} has ended with {}", ended.status)),
+        _ => Err(format!("/proc/self/exe has not rendered the template {name}, and has ended with {}", ended.status)),
     }
 }
 
@@ -88,7 +91,7 @@ fn command(memory_bytes: u64) -> Command {
             let old = getrlimit(resource);
             setrlimit(resource, Rlimit { current: Some(old.current.map_or(limit, |old| old.min(limit))), ..old })?;
         }
-        Ok(())
+        Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
     };
     // SAFETY: The closure only makes system calls, and allocates nothing.
     unsafe { command.pre_exec(lower_limits) };
