@@ -116,7 +116,10 @@ mod tests {
         let changed = |text: &str| Features::parse(text).expect("good").changed().collect::<Vec<_>>();
         assert_eq!(changed("InitialCorruptCheck=true,CompactHashCheck=T"), ["CompactHashCheck", "InitialCorruptCheck"]);
         assert_eq!(changed(" FastLeaseKeepAlive = false ,"), ["FastLeaseKeepAlive"]);
-        assert_eq!(changed("AllBeta=false"), ["FastLeaseKeepAlive", "TxnModeWriteWithSharedBuffer"]);
+        assert_eq!(
+            changed("AllBeta=false"),
+            ["FastLeaseKeepAlive", "NonBlockingDefrag", "TxnModeWriteWithSharedBuffer"]
+        );
         assert_eq!(changed("AllAlpha=true,PriorityRequest=false").len(), 7);
         assert!(!Features::parse("AllAlpha=true,PriorityRequest=false").expect("good").is_enabled("PriorityRequest"));
     }
