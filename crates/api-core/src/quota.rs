@@ -1,12 +1,14 @@
 //! Enforces `--quota-backend-bytes`. Each write reserves the bytes that it will store until it is applied, so that concurrent
 //! writes cannot exceed the quota together. A write that does not fit is refused. On a voter, it also raises the quota alarm.
-//! On a member with a retention, the history first gives way to the write.
+//!
+//! On a member with a retention, only the current data must fit. The history gives way afterwards, to what the write has really
+//! stored. Until then the store may exceed its quota, up to the highest ceiling.
 //!
 //! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
 //! quota. `verdict.rs` recognizes them.
 
 use quorate_consensus::api::Refusal;
-use quorate_member::{CallError, EarlyCompaction, MemberHandle, PendingBytes};
+use quorate_member::{CallError, MemberHandle, PendingBytes};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
@@ -14,7 +16,6 @@ use quorate_store::auth::cluster_caller;
 use quorate_store::error::Error;
 use quorate_store::meta::quota::{Admission, QUOTA_ALARM, Quota};
 use quorate_store::meta::rank::Ceiling;
-use quorate_telemetry::metrics::Metrics;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -36,8 +37,8 @@ const ALARM_WAIT: Duration = Duration::from_secs(3);
 pub(super) struct QuotaReservations {
     /// Bytes reserved by writes that are not yet known to be applied or lost.
     pending: Arc<AtomicU64>,
-    /// The queue of writes that wait for capacity. The first write in the queue holds the lock, and may compact.
-    queue: Mutex<EarlyCompaction>,
+    /// The queue of writes that wait for capacity. The first write in the queue holds the lock.
+    queue: Mutex<()>,
 }
 
 impl QuotaReservations {
@@ -47,9 +48,8 @@ impl QuotaReservations {
             return Some(PendingBytes::add(&self.pending, 0).0);
         }
 
-        let (quota, reader) = (member.limits().quota, member.reader());
-        let is_far_from_quota =
-            !reader.space().has_quota_alarm() && quota.has_headroom(member.occupied_bytes() + bytes);
+        let quota = member.limits().quota;
+        let is_far_from_quota = may_grow(member, bytes) && quota.has_headroom(member.occupied_bytes() + bytes);
         if is_far_from_quota && self.may_skip_queue(bytes) {
             self.reserve_within(member, quota, bytes).ok()
         } else {
@@ -57,16 +57,17 @@ impl QuotaReservations {
         }
     }
 
-    /// Waits until `bytes` fit below the quota, and reserves them. Fails if they cannot fit or the wait times out.
+    /// Waits until `bytes` fit below the quota, and reserves them. Fails if they cannot fit or the wait times out. Also returns the
+    /// size up to which this write may fill the store.
     ///
     /// `ceiling` is called only when the store is full, and returns how far this write may exceed the quota.
     pub(super) async fn reserve(
         &self,
         member: &MemberHandle,
-        metrics: &Metrics,
         bytes: u64,
+        is_estimate: bool,
         ceiling: impl FnOnce() -> Ceiling,
-    ) -> Result<PendingBytes, CallError> {
+    ) -> Result<(PendingBytes, Quota), CallError> {
         // Slow down writes near the quota, so that compaction has time to free space.
         let (limits, started) = (member.limits(), Instant::now());
         let delay_ms = limits.quota.delay_ms(member.occupied_bytes() + bytes);
@@ -75,17 +76,24 @@ impl QuotaReservations {
         }
 
         let ceiling = LazyLock::new(|| if limits.sticky_nospace { Ceiling::Quota } else { ceiling() });
-        // This is the size up to which the write may fill the store, or `None` while an alarm forbids it.
-        let limit = || {
-            if may_grow(member, bytes) {
-                return Some(limits.quota);
+        let attempt = || {
+            let limit = if may_grow(member, bytes) { limits.quota } else { ceiling.above(limits.quota) };
+            if is_alarmed(member) && *ceiling == Ceiling::Quota {
+                let may_end = limits.compacts_early && limits.quota.has_headroom(member.occupied_bytes());
+                return Err(if may_end && started.elapsed() < ALARM_WAIT {
+                    Admission::Later
+                } else {
+                    Admission::Never
+                });
             }
-            (*ceiling != Ceiling::Quota || !is_alarmed(member)).then(|| ceiling.above(limits.quota))
-        };
-        let attempt = || match limit() {
-            Some(limit) => self.reserve_within(member, limit, bytes),
-            None if started.elapsed() < ALARM_WAIT && expects_end_of_alarm(member) => Err(Admission::Later),
-            None => Err(Admission::Never),
+
+            let reserved = self.reserve_within(member, limit, bytes)?;
+            let highest = Ceiling::Deletion.above(limits.quota);
+            if limit.bytes != 0 && !highest.fits(member.reader().space().live_bytes(), 0) {
+                member.request_room(limit);
+                return Err(Admission::Later);
+            }
+            Ok((reserved, limit))
         };
 
         let waiting = async {
@@ -94,20 +102,16 @@ impl QuotaReservations {
             }
 
             // This member may not yet have applied a deletion and a compaction that freed space. So catch up with the leader
-            // before refusing the write, or discarding history for it.
+            // before refusing the write.
             member.read_barrier().await?;
-            loop {
-                let reserved = self.wait_in_queue(bytes, attempt).await;
-                let Some(limit) = limit().filter(|_| reserved.is_none() && may_compact(member)) else {
-                    return Ok(reserved);
-                };
-                if !self.queue.lock().await.make_room(member, metrics, limit, bytes).await? {
-                    return Ok(None);
-                }
-            }
+            Ok::<_, CallError>(self.wait_in_queue(bytes, attempt).await)
         };
         match timeout(member.call_timeout(), waiting).await {
             Ok(Ok(Some(reserved))) => Ok(reserved),
+            // An alarm stops everybody, and an estimate may be far too high.
+            Ok(Ok(None)) if is_estimate && limits.quota.has_headroom(member.occupied_bytes()) => {
+                Err(Error::NoSpace.into())
+            }
             Ok(Ok(None)) => Err(raise_quota_alarm(member).await.into()),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(CallError::Refused(Refusal::TooManyRequests)),
@@ -116,11 +120,7 @@ impl QuotaReservations {
 
     /// Calls `attempt` repeatedly until it has reserved `bytes` of the quota. Returns `None` if waiting cannot help:
     /// the write would not fit even with no other write in flight, or a quota alarm forbids it.
-    async fn wait_in_queue(
-        &self,
-        bytes: u64,
-        attempt: impl Fn() -> Result<PendingBytes, Admission>,
-    ) -> Option<PendingBytes> {
+    async fn wait_in_queue<T>(&self, bytes: u64, attempt: impl Fn() -> Result<T, Admission>) -> Option<T> {
         let mut queue_head = if self.may_skip_queue(bytes) { None } else { Some(self.queue.lock().await) };
         loop {
             match attempt() {
@@ -143,25 +143,15 @@ impl QuotaReservations {
 
     /// Reserves `bytes` if `quota` admits them in addition to the stored data and the writes in flight.
     fn reserve_within(&self, member: &MemberHandle, quota: Quota, bytes: u64) -> Result<PendingBytes, Admission> {
-        // When a write is applied, its bytes are first added to the store's size (`live_bytes`), and then subtracted
-        // from `pending`. So read `pending` first and `live_bytes` second. A concurrent write may be counted twice this
+        // When a write is applied, its bytes are first added to the store's size, and then subtracted
+        // from `pending`. So read `pending` first and that size second. A concurrent write may be counted twice this
         // way, but is never missed.
         let (reserved, pending_bytes) = PendingBytes::add(&self.pending, bytes);
-        match quota.admits(member.reader().space().live_bytes(), pending_bytes, bytes) {
+        match quota.admits(member.occupied_bytes(), pending_bytes, bytes) {
             Admission::Now => Ok(reserved),
             not_now => Err(not_now),
         }
     }
-}
-
-/// Returns whether the history may give way to a write. Under etcd's NOSPACE alarm, the write would fail all the same.
-fn may_compact(member: &MemberHandle) -> bool {
-    let is_nospace = |alarm: &AlarmMember| alarm.alarm == AlarmType::Nospace as i32;
-    member.limits().compacts_early && !member.reader().health().alarms().iter().any(is_nospace)
-}
-
-fn expects_end_of_alarm(member: &MemberHandle) -> bool {
-    member.limits().compacts_early && member.limits().quota.has_headroom(member.occupied_bytes())
 }
 
 /// Returns whether the store may grow by `bytes` as it is.

@@ -169,9 +169,13 @@ impl Authorized {
                 Some(permit) => permit,
                 None => self.wait_for_window(window, work).await?,
             };
-            let reserving = api.quota.reserve(member, &api.metrics, bytes, || self.ceiling(&operation));
-            let stored = self.request.timing_quota(reserving).await?;
-            self.send_with_permit(WritePermit { work, stored }, operation, allowance).await
+            let reserving = api.quota.reserve(member, bytes, allowance.is_some(), || self.ceiling(&operation));
+            let (stored, limit) = self.request.timing_quota(reserving).await?;
+            let reply = self.send_with_permit(WritePermit { work, stored }, operation, allowance).await?;
+            if bytes > 0 {
+                member.request_room(limit);
+            }
+            Ok(reply)
         }))
     }
 

@@ -24,6 +24,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, LeaseRequest};
 use quorate_store::apply::outcome::Reply;
 use quorate_store::auth::cluster_caller;
+use quorate_store::meta::quota::Quota;
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::export::PointInTime;
@@ -87,7 +88,7 @@ pub struct Limits {
     /// Minimum TTL of a lease, in seconds: 1.5 election timeouts, rounded up.
     pub lease_ttl_s_min: i64,
     /// The effective quota, derived from `--quota-backend-bytes`.
-    pub quota: quorate_store::meta::quota::Quota,
+    pub quota: Quota,
     /// `--quorate-sticky-nospace`: the NOSPACE alarm stays until an operator disarms it.
     pub sticky_nospace: bool,
     /// Whether the member has a retention, so that its history gives way to writes.
@@ -115,6 +116,9 @@ struct Inner {
     call_ms: u64,
     /// Wakes the calls that must end when the member is displaced.
     displaced: Notify,
+    /// The lowest limit that [`MemberHandle::request_room`] has asked for since the last early compaction began.
+    room_limit: AtomicU64,
+    room_requested: Notify,
 }
 
 /// What a displaced member does with a request for a read index.
@@ -178,8 +182,8 @@ impl MemberHandle {
     pub fn new(parts: HandleParts) -> Self {
         let batches = PerThread::new(parts.client_threads);
         let call_ms = call_ms(parts.election_timeout_ms);
-        let (write_probed, displaced) = Default::default();
-        Self { inner: Arc::new(Inner { parts, batches, write_probed, call_ms, displaced }) }
+        let ((write_probed, displaced, room_requested), room_limit) = (Default::default(), AtomicU64::new(u64::MAX));
+        Self { inner: Arc::new(Inner { parts, batches, write_probed, call_ms, displaced, room_limit, room_requested }) }
     }
 
     /// Sends this client thread's queued commands, reads and lease requests to the node, in batches. Runs forever on each client
@@ -259,6 +263,19 @@ impl MemberHandle {
     pub fn occupied_bytes(&self) -> u64 {
         let space = self.reader().space();
         if self.limits().compacts_early { space.parts().current_bytes } else { space.live_bytes() }
+    }
+
+    /// Asks for an early compaction if the store exceeds `limit`. Without a retention, that has no effect.
+    pub fn request_room(&self, limit: Quota) {
+        if !limit.fits(self.reader().space().live_bytes(), 0) {
+            self.inner.room_limit.fetch_min(limit.bytes, Ordering::Relaxed);
+            self.inner.room_requested.notify_one();
+        }
+    }
+
+    pub(crate) async fn room_requested(&self) -> Quota {
+        self.inner.room_requested.notified().await;
+        Quota { bytes: self.inner.room_limit.swap(u64::MAX, Ordering::Relaxed) }
     }
 
     /// Returns the node's latest status.

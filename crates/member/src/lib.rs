@@ -36,7 +36,6 @@ mod waiting;
 pub use call_error::CallError;
 pub use command_times::Stages;
 pub use config::{BOOTSTRAP_TERM, MemberConfig, Storage};
-pub use early_compaction::EarlyCompaction;
 pub use feature_level::{is_level_settled, until_level_settled};
 pub use handle::{Identity, Limits, MemberHandle};
 pub use lag::Lag;

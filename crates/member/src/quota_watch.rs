@@ -5,7 +5,6 @@
 //! that there is space again, so the leader clears its alarm. The member raises it again if it is still full when it has caught
 //! up.
 
-use crate::early_compaction::EarlyCompaction;
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
 use quorate_go_compat::escape;
@@ -15,6 +14,7 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::Limit;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
+use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::limits::{self, is_same_limit};
 use quorate_store::meta::quota::{QUOTA_ALARM, Quota};
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
         warned_prefixes = warn_of_prefixes(&handle, &warned_prefixes);
         let quota = handle.limits().quota;
         let live_bytes = handle.reader().space().live_bytes();
-        if quota.should_warn(live_bytes) != is_warned {
+        if quota.should_warn(handle.occupied_bytes()) != is_warned {
             is_warned = !is_warned;
             log_usage(is_warned, live_bytes, quota.bytes);
         }
@@ -52,11 +52,11 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
             continue;
         }
 
-        // The alarm of a member without a retention stops all writes until the history has made room.
-        let is_stuck = checks_with_room >= CHECKS_FOR_OTHERS && handle.is_leader();
-        if is_stuck && !quota.has_headroom(live_bytes) && handle.read_barrier().await.is_ok() {
-            let limit = Quota { bytes: quota.pressure_bytes() };
-            let _ = EarlyCompaction::default().make_room(&handle, &peers.config().metrics, limit, 0).await;
+        // The alarm of a member without a retention stops all writes until the history has made room. And the writes of a member of
+        // the previous release wait for the leader to make it.
+        let is_mixed = handle.reader().cluster().feature_level() < FeatureLevel::V0_9;
+        if handle.is_leader() && (checks_with_room >= CHECKS_FOR_OTHERS || is_mixed && !quota.fits(live_bytes, 0)) {
+            handle.request_room(Quota { bytes: quota.pressure_bytes() });
         }
 
         for AlarmMember { member_id, alarm } in clearable_alarms(&handle, &peers) {

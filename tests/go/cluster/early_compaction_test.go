@@ -254,6 +254,19 @@ func TestADeletionInAFullStoreCanBeUndoneUntilAWriteNeedsItsSpace(t *testing.T) 
 		Must(t, err)
 	}
 	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, s) })
+
+	// A write that fails stores nothing. The member has looked at its store several times when a lease has ended.
+	if _, err := client.Put(within(t), "new", value+value, clientv3.WithLease(7)); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+		t.Fatal(err)
+	}
+	lease, err := client.Grant(within(t), 1)
+	Must(t, err)
+	Eventually(t, ReadyLimit, "the end of the lease", func() error {
+		if left, err := client.TimeToLive(within(t), lease.ID); err != nil || left.TTL >= 0 {
+			return Wanted("%v, %v", left, err)
+		}
+		return nil
+	})
 	if !readable(1) {
 		t.Fatal("history is gone, although no write has needed its space")
 	}
@@ -262,8 +275,63 @@ func TestADeletionInAFullStoreCanBeUndoneUntilAWriteNeedsItsSpace(t *testing.T) 
 	for taken := range int64(3) {
 		_, err := put(fmt.Sprint("new/", taken))
 		Must(t, err)
-		if readable(last+taken) || !readable(last+taken+1) {
-			t.Errorf("write %d has not compacted exactly one deletion", taken)
+		Eventually(t, ReadyLimit, "the compaction", func() error {
+			if readable(last + taken) {
+				return Wanted("write %d has compacted nothing", taken)
+			}
+			return nil
+		})
+		if !readable(last + taken + 1) {
+			t.Errorf("write %d has compacted more than one deletion", taken)
 		}
 	}
+}
+
+// The member cannot tell a user who may not read a key how large it is, and so assumes the largest value.
+func TestAnEstimateRaisesNoAlarm(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	s := Single(t, Programs(t).Server, append(cheap, smallQuota)...)
+	users(t, s)
+	root := as(t, "root", password, s)
+	_, err := root.RoleGrantPermission(within(t), "a", "blind/", "blind0", clientv3.PermissionType(clientv3.PermWrite))
+	Must(t, err)
+	var puts []clientv3.Op
+	for number := range 5 {
+		puts = append(puts, clientv3.OpPut(fmt.Sprint("blind/", number), "", clientv3.WithIgnoreValue()))
+	}
+	if _, err := as(t, "a", password, s).Txn(within(t)).Then(puts...).Commit(); !errors.Is(err, rpctypes.ErrNoSpace) {
+		t.Fatal(err)
+	}
+	if alarms, err := root.AlarmList(within(t)); err != nil || len(alarms.Alarms) > 0 {
+		t.Errorf("%v, %v", alarms, err)
+	}
+}
+
+// A member of the last release leaves every early compaction to the leader.
+func TestAMemberOfTheLastReleaseWritesBesideAFloodOfHistory(t *testing.T) {
+	t.Parallel()
+	old := LastRelease(t)
+	c := StartClusterOf(t, Programs(t).Server, 2, func(s *Server) {
+		s.AddFlags(smallQuota, "--auto-compaction-retention=1h")
+		if s.Name == "m0" {
+			s.AddFlags("--quorate-leader-priority=100")
+		} else {
+			s.Install(old)
+		}
+	})
+	Eventually(t, ReadyLimit, "the preferred leader", func() error {
+		if leader := c.Leader(); leader != c.Members[0] {
+			return Wanted("%s leads", leader.Name)
+		}
+		return nil
+	})
+
+	Must(t, rewrite(t, Client(t, c.Members[0]), "busy"))
+	Eventually(t, ReadyLimit, "room for the last release", func() error {
+		if status, err := c.Members[1].Status(); err != nil || status.DbSizeInUse >= 4_000_000 {
+			return Wanted("%v, %v", status, err)
+		}
+		return nil
+	})
 }

@@ -19,7 +19,10 @@ use crate::threads::forecast::Forecast;
 use crate::threads::node::{NodeDriver, NodeParts};
 use crate::threads::pacer::Pacer;
 use crate::waiting::Waiting;
-use crate::{cluster_version, compactor, feature_level, integrity, quota_watch, threads, time_marks, time_of_day};
+use crate::{
+    cluster_version, compactor, early_compaction, feature_level, integrity, quota_watch, threads, time_marks,
+    time_of_day,
+};
 use anyhow::Context;
 use quorate_consensus::Node;
 use quorate_consensus::api::{Input, NodeStatus};
@@ -316,6 +319,7 @@ impl Wiring<'_> {
         }
         if let Some(retention) = config.auto_compaction {
             tokio::spawn(compactor::run(handle.clone(), retention));
+            tokio::spawn(early_compaction::run(handle.clone(), self.metrics.clone()));
         }
         if !config.downgrade_check.is_zero() {
             tokio::spawn(cluster_version::run_downgrade_check(handle.clone(), peers.clone(), config.downgrade_check));

@@ -163,12 +163,11 @@ impl Quota {
         (u128::from(DELAY_MS_MAX) * u128::from((live_bytes - begin).min(span)) / u128::from(span)) as u64
     }
 
-    /// Returns how many bytes of history must go so that `bytes` more fit. Returns `None` if they fit, or if no compaction can make
-    /// them fit.
-    pub fn shortage(self, space: Space, bytes: u64) -> Option<u64> {
+    /// Returns how many bytes of history must go to bring the store below this limit. Returns `None` if it is there, or if no
+    /// compaction can bring it there.
+    pub fn excess(self, space: Space) -> Option<u64> {
         let live_bytes = space.current_bytes + space.history_bytes;
-        (self.fits(space.current_bytes, bytes) && !self.fits(live_bytes, bytes))
-            .then(|| live_bytes + bytes + 1 - self.bytes)
+        (self.fits(space.current_bytes, 0) && !self.fits(live_bytes, 0)).then(|| live_bytes + 1 - self.bytes)
     }
 
     /// Returns the size at which an alarm is cleared.
@@ -247,11 +246,10 @@ mod tests {
     }
 
     #[test]
-    fn history_gives_way_only_to_a_write_that_then_fits() {
-        let space = Space { current_bytes: 7_000, history_bytes: 2_900 };
-        let shortages = [99, 100, 2_999, 3_000].map(|bytes| Quota { bytes: 10_000 }.shortage(space, bytes));
-        assert_eq!(shortages, [None, Some(1), Some(2_900), None]);
-        assert_eq!(Quota { bytes: 0 }.shortage(space, 1 << 40), None);
+    fn history_gives_way_only_if_that_ends_the_excess() {
+        let space = Space { current_bytes: 7_000, history_bytes: 3_000 };
+        let excesses = [0, 10_001, 10_000, 7_001, 7_000].map(|bytes| Quota { bytes }.excess(space));
+        assert_eq!(excesses, [None, None, Some(1), Some(3_000), None]);
     }
 
     #[test]

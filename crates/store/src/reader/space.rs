@@ -35,7 +35,7 @@ impl SpaceReader<'_> {
     }
 
     /// Returns the revision for a compaction that frees at least `needed_bytes`, and beyond those only what fits into `spare_bytes`.
-    /// Returns `None` if none frees enough. A need of very many revisions is met in part.
+    /// Returns `None` if none frees anything. A need of very many revisions is met in part.
     ///
     /// This visits every key, so do not call it on a network thread.
     pub fn revision_freeing(&self, needed_bytes: u64, spare_bytes: u64) -> Option<i64> {
@@ -77,10 +77,6 @@ impl SpaceReader<'_> {
                 }
                 ControlFlow::Continue(())
             });
-        }
-
-        if total_bytes < needed_bytes && freed.len() < REVISIONS_MAX {
-            return None;
         }
 
         // The last revision may be a large deletion, which only the history can undo.

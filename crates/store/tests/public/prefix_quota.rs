@@ -295,7 +295,6 @@ fn an_early_compaction_frees_no_more_than_is_needed() {
         member = member.restarted();
         let reader = member.store.reader();
         let history_bytes = reader.space().parts().history_bytes;
-        assert_eq!(reader.space().revision_freeing(history_bytes + 1, 0), None);
 
         let (needed, spare) = (1 + random.below(history_bytes / 2), random.below(2) * 3_000);
         let chosen = reader.space().revision_freeing(needed, spare).unwrap();
