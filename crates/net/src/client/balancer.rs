@@ -33,8 +33,6 @@ use tokio::sync::mpsc;
 
 /// For this long after a failure, a server is tried last.
 const BACKOFF: Duration = Duration::from_secs(1);
-/// For this long after a failure, a load balancer may still distrust its server.
-const REVIVAL_PERIOD: Duration = Duration::from_secs(60);
 /// How often one call returns to an endpoint that has not processed it.
 const REPEATS_MAX: u32 = 3;
 /// How many further connections a read tries if a member refuses it because of the unread responses of others.
@@ -299,10 +297,7 @@ impl Balancer {
             };
 
             let is_endless = matches!(route.method, Method::Watch | Method::Observe);
-            if is_endless
-                && channel.has_failed_within(REVIVAL_PERIOD)
-                && !Box::pin(used.revive_upstream(&mut sender)).await
-            {
+            if is_endless && !Box::pin(used.revive_upstream(&mut sender)).await {
                 last = format!("{} has no live server", channel.label());
                 channel.record_failure(&last);
                 continue;

@@ -1,8 +1,6 @@
 //! A gRPC connection to one server. It is opened on first use, and again when a call finds it closed.
 //!
 //! Invariant: a channel sends each request at most once. Its callers decide what is retried.
-//!
-//! Nothing tells a load balancer from a member for certain, so a channel always behaves as if one stood in between.
 
 #[cfg(test)]
 mod tests;
@@ -50,6 +48,9 @@ const REVIVAL_TIMEOUT: Duration = Duration::from_secs(1);
 const OVERFLOWS_MAX: usize = 255;
 /// How many connections of a channel may be left to responses that wait for their readers.
 const PACED_CONNECTIONS_MAX: usize = 64;
+/// That is done only if the server allows no more streams than this, as load balancers do. A member bounds the unread responses
+/// of each connection, and further connections would get around that.
+const BALANCER_STREAMS_MAX: usize = 256;
 
 /// The result of a channel's last probe, from the best to the worst. It only orders channels, and excludes none: a load balancer
 /// may refuse the probe, and pass the real calls.
@@ -248,9 +249,11 @@ impl Channel {
     /// Prepares for a stream that may never end. Returns false if a load balancer has no server for it.
     ///
     /// nginx gives a failed server one trial request in each `fail_timeout`, and trusts it again only when that request has ended.
-    /// So a short call must take the trial.
+    /// So a short call must take the trial, and nginx hides when that is. A stream without renewals ends at once, and counts as no error.
     pub(super) async fn revive_upstream(&self, sender: &mut Sender) -> bool {
-        let probed = timeout(REVIVAL_TIMEOUT, sender.send_request(self.probe_beside_calls())).await;
+        let metadata = HeaderMap::from_iter([(USER_AGENT, OWN_USER_AGENT)]);
+        let probe = self.request(Method::LeaseKeepAlive, metadata, message_body(Bytes::new()));
+        let probed = timeout(REVIVAL_TIMEOUT, sender.send_request(probe)).await;
         !matches!(probed, Ok(Ok(response)) if response.status() == StatusCode::BAD_GATEWAY)
     }
 
@@ -291,7 +294,7 @@ impl Channel {
     }
 
     fn may_be_held_up(&self) -> bool {
-        Arc::strong_count(&self.0.paced) > 1
+        Arc::strong_count(&self.0.paced) > 1 && self.stream_limit() <= BALANCER_STREAMS_MAX
     }
 
     /// Returns the mark that keeps further calls off this connection while it is upgraded.
