@@ -66,11 +66,15 @@ pub fn is_leased(key: &[u8], value: &[u8]) -> bool {
 }
 
 /// Returns whether an API server or a controller manager writes this key at its start, or it is a Lease of theirs or of a node.
-pub(crate) fn is_of_control_plane(key: &[u8]) -> bool {
+/// `is_plain` says that the object shows no labels or annotations, as the accounts of controllers do.
+pub(crate) fn is_of_control_plane(key: &[u8], is_plain: bool) -> bool {
     let name = segment(key, 0);
     match (segment(key, 2), segment(key, 1)) {
-        (b"roles" | b"rolebindings" | b"leases", b"kube-system" | b"kube-public" | b"kube-node-lease") => true,
-        (b"serviceaccounts", b"kube-system") => true,
+        (b"leases", b"kube-system" | b"kube-node-lease") => true,
+        (b"roles" | b"rolebindings", b"kube-system" | b"kube-public") => {
+            name.starts_with(b"system") || name == b"extension-apiserver-authentication-reader"
+        }
+        (b"serviceaccounts", b"kube-system") => is_plain,
         (b"specs" | b"endpoints" | b"endpointslices", b"default") => name == b"kubernetes",
         (b"configmaps", b"kube-system") => name == b"extension-apiserver-authentication",
         (_, b"namespaces") => matches!(name, b"default" | b"kube-system" | b"kube-public" | b"kube-node-lease"),

@@ -8,8 +8,8 @@ use crate::objects::{Metadata, is_being_evicted, is_encrypted};
 
 /// A Lease without annotations is smaller than this, even with the longest names.
 const LEASE_BYTES_MAX: u64 = 2_048;
-/// A renewal changes only a timestamp, and so adds at most this many bytes.
-const RENEWAL_BYTES_MAX: u64 = 8;
+/// A renewal changes only a timestamp, and so adds at most one block of a cipher.
+const RENEWAL_BYTES_MAX: u64 = 16;
 /// The same for a new holder's name.
 const HOLDER_BYTES_MAX: u64 = 256;
 /// An encrypted object hides its deletion mark, which adds at most this many bytes.
@@ -37,9 +37,9 @@ pub fn rank(key: &[u8], value: &[u8], old_bytes: Option<u64>) -> Rank {
     // Only a Lease's holder must keep it current. Anybody can annotate it, which must not fill the room of deletions.
     let (bytes, is_lease) = ((key.len() + value.len()) as u64, segment(key, 2) == b"leases");
     let is_plain = metadata.annotations.or(metadata.labels).is_none();
-    let is_kept_current =
-        old_bytes.is_some_and(|old| bytes <= old + if is_plain { HOLDER_BYTES_MAX } else { RENEWAL_BYTES_MAX });
-    if (is_of_control_plane(key) || is_lease && is_kept_current) && (!is_lease || bytes <= LEASE_BYTES_MAX) {
+    let kept_bytes_max = if is_plain && !is_encrypted(value) { HOLDER_BYTES_MAX } else { RENEWAL_BYTES_MAX };
+    let is_kept_current = old_bytes.is_some_and(|old| bytes <= old + kept_bytes_max);
+    if (is_of_control_plane(key, is_plain) || is_lease && is_kept_current) && (!is_lease || bytes <= LEASE_BYTES_MAX) {
         return Rank::Vital;
     }
 
@@ -85,8 +85,8 @@ mod tests {
             ("/t/leases/app/leader", b"k8s\0\x12\x08\x0a\x06\x62\x04\x0a\x02ab".to_vec(), 20, Rank::Update),
             ("/t/leases/app/leader", annotated(5_000), 4, Rank::Update),
             ("/t/leases/app/leader", annotated(5_000), 4_000, Rank::Growth),
-            ("/t/leases/app/leader", encrypted(500), 100, Rank::Vital),
-            ("/t/leases/app/leader", encrypted(500), 300, Rank::Update),
+            ("/t/leases/app/leader", encrypted(500), 16, Rank::Vital),
+            ("/t/leases/app/leader", encrypted(500), 100, Rank::Update),
             ("/t/leases/app/leader", encrypted(5_000), 100, Rank::Update),
             ("/t/leases/kube-node-lease/n", annotated(500), 100, Rank::Vital),
             ("/t/leases/kube-node-lease/n", annotated(5_000), 4_000, Rank::Growth),
@@ -125,9 +125,17 @@ mod tests {
         for key in ["/t/masterleases/a", "/t/clusterroles/system:a", "/t/serviceaccounts/kube-system/a"] {
             assert_eq!([OBJECT, b"other"].map(|value| rank(key.as_bytes(), value, None)), [Rank::Vital, Rank::Growth]);
         }
-        for key in ["/t/clusterroles/mine", "/t/pods/kube-system/a", "/t/leases/app/a", "/t/jobs/app/a"] {
+        for key in [
+            "/t/clusterroles/mine",
+            "/t/pods/kube-system/a",
+            "/t/roles/kube-system/a",
+            "/t/leases/app/a",
+            "/t/jobs/app/a",
+        ] {
             assert_eq!(rank(key.as_bytes(), OBJECT, None), Rank::Growth, "{key}");
         }
+        let labelled = json(r#""labels":{"a":"b"}"#, "");
+        assert_eq!(rank(b"/t/serviceaccounts/kube-system/a", &labelled, None), Rank::Growth);
         assert_eq!(of_update("/t/jobs/app/a", OBJECT, 10), Rank::Bookkeeping);
     }
 }

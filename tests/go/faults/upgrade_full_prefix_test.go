@@ -189,7 +189,7 @@ func fillPrefix(t *testing.T, s *Server, prefix string) {
 	w.admit(encryptedObject, 120, "secrets/a/x")
 	w.exhaust(func(int) bool { return w.grow("pods/a/x", markedObject, 100) })
 
-	w.admit(plainObject, 200, strings.Fields(`roles/kube-system/x rolebindings/kube-public/x leases/kube-node-lease/x
+	w.admit(plainObject, 200, strings.Fields(`roles/kube-system/system:x rolebindings/kube-public/system:x leases/kube-node-lease/x
 		serviceaccounts/kube-system/x services/specs/default/kubernetes services/endpoints/default/kubernetes
 		endpointslices/default/kubernetes configmaps/kube-system/extension-apiserver-authentication namespaces/default
 		namespaces/kube-system namespaces/kube-public namespaces/kube-node-lease clusterroles/system:x clusterroles/admin
