@@ -29,8 +29,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// space at once.
 const SMALL_BYTES: u64 = 4 << 10;
 
-/// For this long, a write waits for another member to clear an alarm whose cause seems to be gone.
-const ALARM_WAIT: Duration = Duration::from_secs(3);
+/// For this long, a write waits for room that another member may never give.
+const UNCERTAIN_WAIT: Duration = Duration::from_secs(3);
 
 /// Tracks how much of the storage quota is reserved for this member's writes in flight.
 #[derive(Default)]
@@ -76,22 +76,21 @@ impl QuotaReservations {
         }
 
         let ceiling = LazyLock::new(|| if limits.sticky_nospace { Ceiling::Quota } else { ceiling() });
+        let for_a_while = || if started.elapsed() < UNCERTAIN_WAIT { Admission::Later } else { Admission::Never };
         let attempt = || {
             let limit = if may_grow(member, bytes) { limits.quota } else { ceiling.above(limits.quota) };
             if is_alarmed(member) && *ceiling == Ceiling::Quota {
                 let may_end = limits.compacts_early && limits.quota.has_headroom(member.occupied_bytes());
-                return Err(if may_end && started.elapsed() < ALARM_WAIT {
-                    Admission::Later
-                } else {
-                    Admission::Never
-                });
+                return Err(if may_end { for_a_while() } else { Admission::Never });
             }
 
             let reserved = self.reserve_within(member, limit, bytes)?;
-            let highest = Ceiling::Deletion.above(limits.quota);
-            if limit.bytes != 0 && !highest.fits(member.reader().space().live_bytes(), 0) {
+            let (reader, highest) = (member.reader(), Ceiling::Deletion.above(limits.quota));
+            let can_compact = reader.pruned_revision() < reader.revision();
+            if limit.bytes != 0 && !highest.fits(reader.space().live_bytes(), 0) && can_compact {
                 member.request_room(limit);
-                return Err(Admission::Later);
+                // A replica gets no room if the leader has a larger quota.
+                return Err(if member.status().is_learner { for_a_while() } else { Admission::Later });
             }
             Ok((reserved, limit))
         };

@@ -6,6 +6,7 @@
 
 use crate::call_error::CallError;
 use crate::handle::MemberHandle;
+use crate::peer::{PeerHealth, Transport, peer_health};
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
@@ -20,12 +21,22 @@ use std::time::{Duration, Instant};
 const FORESIGHT: Duration = Duration::from_secs(10);
 /// That spare room is at most this part of the history.
 const SPARE_PART: u64 = 32;
+/// The time in which the leader must report its quota.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves [`MemberHandle::request_room`] for as long as the member runs.
-pub(crate) async fn run(handle: MemberHandle, metrics: Arc<Metrics>) {
+pub(crate) async fn run(handle: MemberHandle, peers: Transport, metrics: Arc<Metrics>) {
     let (mut last_time, mut last_bytes) = (Instant::now(), 0);
     loop {
         let limit = handle.room_requested().await;
+        // A replica's quota says nothing about the voters, who may have room for all of the history.
+        if handle.status().is_learner
+            && leaders_quota(&handle, &peers).await.is_none_or(|bytes| bytes > handle.limits().quota.bytes)
+        {
+            tokio::time::sleep(REPORT_TIMEOUT).await;
+            continue;
+        }
+
         // The room at most doubles, so a short burst gets little.
         let foreseen =
             u128::from(last_bytes) * FORESIGHT.as_millis() / last_time.elapsed().max(FORESIGHT / 2).as_millis();
@@ -36,6 +47,13 @@ pub(crate) async fn run(handle: MemberHandle, metrics: Arc<Metrics>) {
             Err(error) => tracing::warn!(error = error.to_string(), "failed to compact early"),
         }
     }
+}
+
+/// Returns `None` if the leader has no quota, or does not answer. It answers with its state and its report.
+async fn leaders_quota(handle: &MemberHandle, peers: &Transport) -> Option<u64> {
+    let leader = handle.reader().cluster().members().into_iter().find(|member| member.id == handle.status().leader)?;
+    let PeerHealth::Full(reply) = peer_health(peers, &leader, REPORT_TIMEOUT).await else { return None };
+    serde_json::from_slice::<serde_json::Value>(&reply).ok()?.pointer("/1/quota_bytes")?.as_u64()
 }
 
 /// Brings the store below `limit`. Returns the bytes that it has asked a compaction for, if it needed one.

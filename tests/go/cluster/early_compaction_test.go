@@ -158,6 +158,21 @@ func TestTheHistoryStaysIfTheCurrentDataFillsAMembersQuota(t *testing.T) {
 	Must(t, err)
 }
 
+func TestAReplicaCompactsOnlyForTheQuotaOfTheLeader(t *testing.T) {
+	const quota, retention = "--quota-backend-bytes=12000000", "--auto-compaction-retention=1h"
+	a := newAutomatic(t, 1, quota, retention)
+	a.found()
+	keepsEverything(t, a.addReplicas([]string{"small"}, smallQuota, retention)[0])
+
+	client := Client(t, a.addReplicas([]string{"equal"}, quota, retention)[0])
+	for range 2 {
+		Must(t, rewrite(t, client, "busy"))
+	}
+	if _, err := client.Get(within(t), "busy", clientv3.WithRev(1)); !errors.Is(err, rpctypes.ErrCompacted) {
+		t.Errorf("the oldest revision gives %v", err)
+	}
+}
+
 // The container image passes this flag, to new volumes and to those of earlier releases alike.
 func TestOnlyNewDataGetsTheRetentionForNewData(t *testing.T) {
 	t.Parallel()

@@ -1,4 +1,4 @@
-//! Asks another member for its health, for the dashboard.
+//! Asks another member for its health, for the dashboard and for an early compaction.
 
 use super::impairment::{Impairment, fetch_version};
 use super::transport::Transport;
@@ -18,7 +18,7 @@ pub enum PeerHealth {
     Disconnected,
     /// It is connected, but has not answered in time.
     Silent,
-    /// It names only its impairment, because it runs the previous release, or answers only on a reverse connection.
+    /// It names only its impairment, because it answers only on a reverse connection.
     Brief(Option<Impairment>),
     /// The reply of its [`HealthService`](super::HealthService).
     Full(Bytes),

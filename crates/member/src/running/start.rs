@@ -319,7 +319,7 @@ impl Wiring<'_> {
         }
         if let Some(retention) = config.auto_compaction {
             tokio::spawn(compactor::run(handle.clone(), retention));
-            tokio::spawn(early_compaction::run(handle.clone(), self.metrics.clone()));
+            tokio::spawn(early_compaction::run(handle.clone(), peers.clone(), self.metrics.clone()));
         }
         if !config.downgrade_check.is_zero() {
             tokio::spawn(cluster_version::run_downgrade_check(handle.clone(), peers.clone(), config.downgrade_check));
