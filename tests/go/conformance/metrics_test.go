@@ -30,7 +30,7 @@ func series(t *testing.T, s *Side) []string {
 }
 
 // Series that one of the two alone has, each for a reason that docs/compatibility.md gives.
-var ownSeries = regexp.MustCompile(`^(go_|quorate_|etcd_server_go_version|etcd_server_request_duration_seconds.*type="Cluster|etcd_server_apply_duration_seconds)`)
+var ownSeries = regexp.MustCompile(`^(go_|quorate_|etcd_server_go_version|etcd_server_feature_enabled.name="NonBlockingDefrag|etcd_server_request_duration_seconds.*type="Cluster|etcd_server_apply_duration_seconds)`)
 
 // Every series of the one is a series of the other, with the same labels and the same buckets.
 func TestMetricsSeries(t *testing.T) {

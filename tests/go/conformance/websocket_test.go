@@ -203,7 +203,7 @@ func TestWebSocketsBeyondEtcds(t *testing.T) {
 		Must(t, err)
 		defer connection.Close()
 		fmt.Fprintf(connection, "GET /v3/watch HTTP/1.1\r\nHost: x\r\nOrigin: %s\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
-			"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n", origin)
+			"User-Agent: Mozilla/5.0 Gecko/20100101\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n", origin)
 		status := make([]byte, len(wanted))
 		Must(t, only(io.ReadFull(connection, status)))
 		if string(status) != wanted {
