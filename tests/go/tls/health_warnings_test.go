@@ -13,7 +13,8 @@ import (
 // m2 runs the last release, which must read the generated file, and must cause no warning of its own.
 func TestHealthWarnsAndSucceeds(t *testing.T) {
 	onlyOnQuorate(t)
-	programs := []string{Programs(t).Server, Programs(t).Server, LastRelease(t)}
+	// Any two members may found the cluster, and one of them must hold its feature level down.
+	programs := []string{Programs(t).Server, LastRelease(t), LastRelease(t)}
 	hosts, backup := []string{hostOf(Address(t)), hostOf(Address(t)), hostOf(Address(t))}, t.TempDir()
 	d := newDirectory(t, "m0="+hosts[0], "m1="+hosts[1], "m2="+hosts[2], "--config-dir=.", "--data-dir=data", "--backup-to="+backup)
 	d.shell("echo 'bcrypt-cost: 4' >> cluster.yaml; echo 'max-txn-ops: 200' >> m1/member.yaml; echo 'quota-backend-bytes: 9000000' >> m2/member.yaml")
@@ -32,7 +33,7 @@ func TestHealthWarnsAndSucceeds(t *testing.T) {
 		return append([]string{"ctl", "--endpoints", strings.Join(urls, ","), "--cacert", own + "/ca.crt", "--cert", own + "/client.crt",
 			"--key", own + "/client.key"}, words...)
 	}
-	// The leader must start the backup, although m2 runs the last release.
+	// The leader must start the backup, although the others run the last release.
 	Eventually(t, ReadyLimit, "m0 as the leader", func() error {
 		if said, err := quorate(t, as("root", "move-leader", "m0")...); err != nil {
 			return Wanted("%s", said)
