@@ -66,7 +66,7 @@ pub fn is_leased(key: &[u8], value: &[u8]) -> bool {
 }
 
 /// Returns whether an API server or a controller manager writes this key at its start, or it is a Lease of theirs or of a node.
-/// `is_plain` says that the object shows no labels or annotations, as the accounts of controllers do.
+/// `is_plain` says that the object is small and shows no labels or annotations, like the accounts of controllers.
 pub(crate) fn is_of_control_plane(key: &[u8], is_plain: bool) -> bool {
     let name = segment(key, 0);
     match (segment(key, 2), segment(key, 1)) {

@@ -6,8 +6,8 @@ use quorate_proto::quoratepb::Rank;
 use crate::keys::{governs_deletions, is_of_control_plane, segment};
 use crate::objects::{Metadata, is_being_evicted, is_encrypted};
 
-/// A Lease without annotations is smaller than this, even with the longest names.
-const LEASE_BYTES_MAX: u64 = 2_048;
+/// A Lease or a controller's account without annotations is smaller than this, even with the longest names.
+const PLAIN_BYTES_MAX: u64 = 2_048;
 /// A renewal changes only a timestamp, and so adds at most one block of a cipher.
 const RENEWAL_BYTES_MAX: u64 = 16;
 /// The same for a new holder's name.
@@ -39,7 +39,8 @@ pub fn rank(key: &[u8], value: &[u8], old_bytes: Option<u64>) -> Rank {
     let is_plain = metadata.annotations.or(metadata.labels).is_none();
     let kept_bytes_max = if is_plain && !is_encrypted(value) { HOLDER_BYTES_MAX } else { RENEWAL_BYTES_MAX };
     let is_kept_current = old_bytes.is_some_and(|old| bytes <= old + kept_bytes_max);
-    if (is_of_control_plane(key, is_plain) || is_lease && is_kept_current) && (!is_lease || bytes <= LEASE_BYTES_MAX) {
+    let is_small = bytes <= PLAIN_BYTES_MAX;
+    if (is_of_control_plane(key, is_plain && is_small) || is_lease && is_kept_current) && (!is_lease || is_small) {
         return Rank::Vital;
     }
 
@@ -135,7 +136,9 @@ mod tests {
             assert_eq!(rank(key.as_bytes(), OBJECT, None), Rank::Growth, "{key}");
         }
         let labelled = json(r#""labels":{"a":"b"}"#, "");
-        assert_eq!(rank(b"/t/serviceaccounts/kube-system/a", &labelled, None), Rank::Growth);
+        for value in [labelled, [b"k8s:enc:", &[0; 5_000][..]].concat()] {
+            assert_eq!(rank(b"/t/serviceaccounts/kube-system/a", &value, None), Rank::Growth);
+        }
         assert_eq!(of_update("/t/jobs/app/a", OBJECT, 10), Rank::Bookkeeping);
     }
 }
