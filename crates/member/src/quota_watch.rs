@@ -16,7 +16,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::limits::{self, is_same_limit};
-use quorate_store::meta::quota::{QUOTA_ALARM, Quota};
+use quorate_store::meta::quota::QUOTA_ALARM;
 use std::time::Duration;
 
 /// How often the store's size is checked.
@@ -39,6 +39,14 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
             is_warned = !is_warned;
             log_usage(is_warned, live_bytes, quota.bytes);
         }
+
+        // The writes of a member of the previous release wait, unseen, for the leader to make room.
+        let is_mixed = handle.reader().cluster().feature_level() < FeatureLevel::V0_9;
+        let request_bytes = handle.limits().request_bytes_max as u64;
+        if is_mixed && !quota.fits(live_bytes, request_bytes + request_bytes / 8) {
+            make_room_for_others(&handle);
+        }
+
         if handle.limits().sticky_nospace
             || !quota.has_headroom(handle.occupied_bytes())
             || handle.reader().health().is_quarantined()
@@ -52,11 +60,9 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
             continue;
         }
 
-        // The alarm of a member without a retention stops all writes until the history has made room. And the writes of a member of
-        // the previous release wait for the leader to make it.
-        let is_mixed = handle.reader().cluster().feature_level() < FeatureLevel::V0_9;
-        if handle.is_leader() && (checks_with_room >= CHECKS_FOR_OTHERS || is_mixed && !quota.fits(live_bytes, 0)) {
-            handle.request_room(Quota { bytes: quota.pressure_bytes() });
+        // The alarm of a member without a retention stops all writes until the history has made room.
+        if checks_with_room >= CHECKS_FOR_OTHERS {
+            make_room_for_others(&handle);
         }
 
         for AlarmMember { member_id, alarm } in clearable_alarms(&handle, &peers) {
@@ -71,6 +77,12 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
                 );
             }
         }
+    }
+}
+
+fn make_room_for_others(handle: &MemberHandle) {
+    if handle.is_leader() && !handle.reader().health().is_quarantined() {
+        handle.request_room(handle.limits().quota.with_room_for_others(handle.occupied_bytes()));
     }
 }
 

@@ -342,11 +342,14 @@ func TestAMemberOfTheLastReleaseWritesBesideAFloodOfHistory(t *testing.T) {
 		return nil
 	})
 
-	Must(t, rewrite(t, Client(t, c.Members[0]), "busy"))
-	Eventually(t, ReadyLimit, "room for the last release", func() error {
-		if status, err := c.Members[1].Status(); err != nil || status.DbSizeInUse >= 4_000_000 {
-			return Wanted("%v, %v", status, err)
-		}
-		return nil
-	})
+	for _, member := range []int{0, 1, 0, 1} {
+		Must(t, rewrite(t, Client(t, c.Members[member]), "busy"))
+		Must(t, noAlarms(t, c.Members[member]))
+		Eventually(t, ReadyLimit, "room for the last release", func() error {
+			if status, err := c.Members[1].Status(); err != nil || status.DbSizeInUse >= 2_500_000 {
+				return Wanted("%v, %v", status, err)
+			}
+			return nil
+		})
+	}
 }

@@ -170,8 +170,14 @@ impl Quota {
         (self.fits(space.current_bytes, 0) && !self.fits(live_bytes, 0)).then(|| live_bytes + 1 - self.bytes)
     }
 
-    /// Returns the size at which an alarm is cleared.
-    pub fn pressure_bytes(self) -> u64 {
+    /// Returns the limit that gives lasting room to members who cannot compact for their own writes: halfway from the current data
+    /// to the next threshold. Right at the threshold, a busy client would fill the room before an alarm could end.
+    pub fn with_room_for_others(self, current_bytes: u64) -> Self {
+        let threshold = if self.has_headroom(current_bytes) { self.pressure_bytes() } else { self.bytes };
+        Self { bytes: if self.bytes == 0 { 0 } else { current_bytes.midpoint(threshold) } }
+    }
+
+    fn pressure_bytes(self) -> u64 {
         (u128::from(self.bytes) * PRESSURE_PERCENT / 100) as u64
     }
 
@@ -191,6 +197,12 @@ mod tests {
         assert!(quota.has_headroom(900) && !quota.has_headroom(901));
         assert!(quota.fits(900, 99) && !quota.fits(900, 100) && !quota.fits(u64::MAX, 1));
         assert_eq!([0, 900, 901, 950, 1_000, 5_000].map(|live| quota.delay_ms(live)), [0, 0, 1, 50, 100, 100]);
+    }
+
+    #[test]
+    fn others_get_half_of_the_room_below_the_next_threshold() {
+        let limit = |bytes, current_bytes| Quota { bytes }.with_room_for_others(current_bytes).bytes;
+        assert_eq!([limit(1_000, 100), limit(1_000, 920), limit(0, 100)], [500, 960, 0]);
     }
 
     #[test]
