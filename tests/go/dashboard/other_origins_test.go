@@ -73,11 +73,17 @@ func TestAReboundPageInFirefoxCannotPassForAnotherProgram(t *testing.T) {
 	s := Single(t, Programs(t).Server)
 	_, err := http.PostForm(s.ClientURL+"/v2/keys/k", map[string][]string{"value": {"value"}})
 	Must(t, err)
-	relay := newDoor(t, httptest.NewServer)
+	// The page is the stranger's own. Firefox would show a member's JSON in a viewer that may fetch nothing.
+	relay := newDoor(t, func(member http.Handler) *httptest.Server {
+		mux := http.NewServeMux()
+		mux.Handle("/", member)
+		mux.HandleFunc("/page", func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("<html></html>")) })
+		return httptest.NewServer(mux)
+	})
 	relay.leadTo(s)
 
 	for name, expected := range map[string]string{"127.0.0.1": "status 200", "rebound.example": "failed"} {
-		p := openInFirefox(t, strings.Replace(relay.URL, "127.0.0.1", name, 1)+"/version")
+		p := openInFirefox(t, strings.Replace(relay.URL, "127.0.0.1", name, 1)+"/page")
 		evaluate[bool](p, `fetch("/v2/keys/k", { headers: { "User-Agent": "node", "Accept-Language": "*" } })
 			.then(reply => "status " + reply.status, () => "failed").then(outcome => window.outcome = outcome), true`)
 		p.awaitTrue("Boolean(window.outcome)")
