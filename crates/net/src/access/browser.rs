@@ -71,7 +71,7 @@ pub struct BrowserPolicy<'a> {
     pub is_host_checked: bool,
 }
 
-/// What a browser may do with the response to an admitted request.
+/// The web pages that may read the response to an admitted request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Audience {
     /// Only a page of the same origin may read it.

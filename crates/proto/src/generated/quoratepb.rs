@@ -836,7 +836,7 @@ pub mod command {
         LimitChange(::prost::alloc::boxed::Box<super::LimitChange>),
     }
 }
-/// What the member that received a write has concluded from its keys and values.
+/// The conclusions that the receiving member has drawn from the keys and values of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Verdict {
     /// The lowest rank of its puts below a prefix with a quota.

@@ -25,7 +25,7 @@ impl Store {
             || self.begin_saving_if_due();
         self.count_sizes();
 
-        // Whoever sees the end of a sweep must see its free space too, or would compact again.
+        // A task that sees the end of a sweep must see its free space too, or it would compact again.
         if let Some(revision) = self.compaction.pruned.take() {
             self.core.pruned_revision.store(revision, Release);
         }
